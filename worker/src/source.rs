@@ -66,6 +66,8 @@ pub struct SourceRequest {
     pub team: TeamName,
     /// Whether this push or pull request must match a trigger.
     pub check_triggers: bool,
+    /// Further commits with which path filters compare a push.
+    pub compare_with: Vec<String>,
     /// Values given to the run.
     pub inputs: BTreeMap<String, String>,
     /// The repository's LFS logins and SSH host keys.
@@ -107,7 +109,11 @@ impl SourceExecutor {
         };
         let mut list = Arc::new(self.git.read_tree(tree).await?);
         let mut gaps = self.gaps(&list, commit.as_ref()).await?;
-        let (checked, ineffective) = self.pipeline(attempt, &request, &list, &gaps)?;
+        let read = self.pipeline(attempt, &request, &list, &gaps);
+        if let (Err(AttemptError::NoFile { .. }), Some(commit)) = (&read, &commit) {
+            Box::pin(self.skip_unrelated(attempt, &request, commit)).await?;
+        }
+        let (checked, ineffective) = read?;
         if let Some(commit) = commit.as_ref().filter(|_| request.check_triggers) {
             self.check_triggers(attempt, &request, commit, &checked, &ineffective)
                 .await?;
@@ -203,24 +209,68 @@ impl SourceExecutor {
         let target = origin
             .pull_request()
             .map(|pull| pull.target_branch.as_str());
-        let of_pull_request = match target {
-            Some(target) if triggers::filters_paths(pipeline, target) => {
+        let branch = target.or_else(|| origin.branch()).unwrap_or_default();
+        let changed = match (target, commit.changed.clone()) {
+            _ if !triggers::filters_paths(pipeline, branch) => None,
+            (Some(_), _) => {
                 self.git
                     .changed_by_pull_request(attempt, origin, access)
                     .await
             }
-            _ => None,
+            (None, Some(own)) => {
+                let earlier =
+                    self.git
+                        .changed_since(attempt, origin, access, &request.compare_with);
+                earlier.await.map(|earlier| [own, earlier].concat())
+            }
+            (None, None) => None,
         };
         let submodules = commit.submodules.iter().map(|module| module.path.as_str());
         let submodules: Vec<&str> = submodules.collect();
         let event = GitEvent {
             submodules: &submodules,
-            branch: target.or_else(|| origin.branch()).unwrap_or_default(),
-            changed: of_pull_request.as_deref().or(commit.changed.as_deref()),
+            branch,
+            changed: changed.as_deref(),
+            own_files: &triggers::own_files(pipeline, &request.path),
             asks_to_skip: commit.asks_to_skip,
             is_pull_request: target.is_some(),
         };
         triggers::check_triggers(pipeline, event, ineffective)
+    }
+
+    /// Skips a pull request that is older than the pipeline file, if its target's triggers do not want it.
+    async fn skip_unrelated(
+        &self,
+        attempt: &TaskAttempt,
+        request: &SourceRequest,
+        head: &StoredCommit,
+    ) -> Result<(), AttemptError> {
+        let Some(origin) = request
+            .origin
+            .target_head()
+            .filter(|_| request.check_triggers)
+        else {
+            return Ok(());
+        };
+        let target = self.git.commit(attempt, &origin, &request.access).await?;
+        let tree = self.git.read_tree(target.tree).await?;
+        let Ok((pipeline, _)) = self.pipeline(attempt, request, &tree, &target.gaps) else {
+            return Ok(());
+        };
+        match self
+            .check_triggers(attempt, request, head, &pipeline, &[])
+            .await
+        {
+            Err(AttemptError::Skipped { reason, .. }) => Err(AttemptError::Skipped {
+                reason,
+                starts: None,
+            }),
+            Err(other) => Err(other),
+            Ok(()) => Err(AttemptError::failed(format!(
+                "the pull request has no {}, although its target has: merge the target into it, or rebase it",
+                request.path
+            ))),
+        }
     }
 
     /// Fills in the inputs, the template and the Dockerfiles, and checks that their files are there.

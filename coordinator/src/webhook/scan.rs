@@ -100,16 +100,16 @@ impl WebhookState {
             WebhookMeaning::Change { branches } => (&branches[..], None),
             _ => (&[][..], None),
         };
+        let view = self.api.farm.view();
         let mut watched: Vec<&String> = pushed_branches
             .iter()
-            .filter(|it| repository.watches(it))
+            .filter(|it| view.watches_branch(repository, it))
             .collect();
         if let Some(push) = push.filter(|push| push.commit.is_some() && !watched.is_empty())
             && let Some(why) = overlong_branch(&push.branch)
         {
             return Err(webhook_reply(StatusCode::BAD_REQUEST, why));
         }
-        let view = self.api.farm.view();
         let scans_all = view
             .repositories()
             .get(name)

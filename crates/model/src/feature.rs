@@ -309,5 +309,9 @@ features! {
         RetryBackoff = "retry-backoff",
         /// Fleets store their defaults, and gallery copies stay unless their deletion was chosen.
         StoredDefaults = "stored-defaults",
+        /// The branches of a merge queue run like pull requests.
+        MergeQueues = "merge-queues",
+        /// Neither a skipped nor a cancelled run stands for the result of a commit.
+        TrueStatuses = "true-statuses",
     }
 }

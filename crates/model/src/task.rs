@@ -33,7 +33,10 @@ pub use kind::{
     KINDS, KindPolicy, LeaseClass, SecretAccess, TaskKind, TaskLocality, WorkKind, WorkOrder,
     WorkOutput,
 };
-pub use origin::{PullRequestHead, RunOrigin, RunRef, includes_ref, pull_request_label, tag_label};
+pub use origin::{
+    MERGE_QUEUE_PREFIX, PullRequestHead, RunOrigin, RunRef, includes_ref, pull_request_label,
+    tag_label,
+};
 
 /// Maximum attempts that may end in an infrastructure error.
 pub const ERRORED_ATTEMPTS_MAX: usize = 5;

@@ -1,6 +1,9 @@
 //! Decides whether a pipeline's triggers want a push or a pull request.
 
+use std::path::Path;
+
 use oast_model::pipeline::{GitTrigger, Pipeline, StartConditions};
+use oast_model::source::tree_path::normal_path;
 
 use crate::runner::AttemptError;
 
@@ -21,6 +24,8 @@ pub(super) struct GitEvent<'a> {
     /// The changed files. If they are unknown, every path filter matches, because an extra run is
     /// better than a missed one.
     pub changed: Option<&'a [String]>,
+    /// The files and folders that define the pipeline. They match every path filter.
+    pub own_files: &'a [&'a str],
     /// The paths of the commit's submodules.
     pub submodules: &'a [&'a str],
     pub asks_to_skip: bool,
@@ -39,8 +44,31 @@ impl GitEvent<'_> {
             changed.iter().any(|path| path == module)
                 && git.paths.iter().any(|glob| glob.starts_with(&folder))
         };
-        git.matches_files(changed) || self.submodules.iter().any(is_named)
+        let is_own = |path: &String| {
+            let is_in = |own: &&str| Path::new(path).starts_with(own) && !own.is_empty();
+            self.own_files.iter().any(is_in)
+        };
+        git.matches_files(changed)
+            || self.submodules.iter().any(is_named)
+            || changed.iter().any(is_own)
     }
+}
+
+/// The pipeline file, its Packer template with its variable files, and its Dockerfiles.
+pub(super) fn own_files<'a>(pipeline: &'a Pipeline, path: &'a str) -> Vec<&'a str> {
+    let templates = pipeline.bake.packer.iter();
+    let templates = templates.flat_map(|packer| packer.var_files.iter().chain([&packer.template]));
+    let dockerfiles = pipeline
+        .bake
+        .stages
+        .iter()
+        .flat_map(|stage| &stage.dockerfile);
+    let named = templates.chain(dockerfiles.map(|dockerfile| &dockerfile.path));
+    named
+        .map(String::as_str)
+        .chain([path])
+        .map(normal_path)
+        .collect()
 }
 
 /// Whether the changed files matter for an event on this branch.
@@ -132,6 +160,25 @@ mod tests {
         GitEvent {
             branch,
             ..GitEvent::default()
+        }
+    }
+
+    #[test]
+    fn a_change_of_the_pipelines_own_file_matches_every_path_filter() {
+        let triggers = "{ git: { paths: ['src/**'], excludePaths: ['**/*.yaml'] } }";
+        let pipeline = read(triggers).0;
+        let own_files = own_files(&pipeline, "./web/oast.yaml");
+        for (file, expected) in [
+            ("web/oast.yaml", true),
+            ("web/oast.yaml.txt", false),
+            ("oast.yaml", false),
+        ] {
+            let event = GitEvent {
+                changed: Some(&[file.to_owned()]),
+                own_files: &own_files,
+                ..push("main")
+            };
+            assert_eq!(runs(triggers, event), expected, "{file}");
         }
     }
 

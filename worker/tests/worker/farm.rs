@@ -188,6 +188,7 @@ impl Farm {
             path: "oast.yaml".to_owned(),
             team: "demo".parse().expect("a name"),
             check_triggers: true,
+            compare_with: Vec::new(),
             template_logins: true,
             access: oast_model::resource::RemoteAccess::default(),
             inputs: BTreeMap::new(),

@@ -193,6 +193,7 @@ async fn session_and_sources(root: &Utf8Path) -> Result<()> {
         path: "oast.yaml".to_owned(),
         team: "demo".parse().expect("a name"),
         check_triggers: false,
+        compare_with: Vec::new(),
         template_logins: true,
         access: oast_model::resource::RemoteAccess::default(),
         inputs: BTreeMap::new(),

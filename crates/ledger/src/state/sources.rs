@@ -7,7 +7,9 @@
 pub(super) mod commit_order;
 pub(super) mod default_branch;
 pub(super) mod hosted;
+mod merge_queue;
 pub(super) mod other_refs;
 pub(super) mod pull_request;
 pub(super) mod reference;
 pub(super) mod scan;
+pub(super) mod unproven;

@@ -298,6 +298,9 @@ pub enum WorkOrder {
         /// Whether to check the pipeline's triggers against this push. False for runs with other
         /// causes.
         check_triggers: bool,
+        /// Further commits with which path filters compare a push, because no run has succeeded since.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        compare_with: Vec<String>,
         /// Values given to the run.
         inputs: BTreeMap<String, String>,
         /// The Repository's LFS logins and SSH host keys.

@@ -84,6 +84,16 @@ pub struct PullRequestHead {
     pub link: String,
 }
 
+/// The start of the names of the branches in GitHub's merge queue.
+pub const MERGE_QUEUE_PREFIX: &str = "gh-readonly-queue/";
+
+impl PullRequestHead {
+    /// Whether it is a merge queue's commit, and not the head that the author has pushed.
+    pub fn is_queued(&self) -> bool {
+        !self.is_fork && self.source_branch.starts_with(MERGE_QUEUE_PREFIX)
+    }
+}
+
 impl RunRef {
     /// Whether it is a branch.
     pub const fn is_branch(&self) -> bool {
@@ -124,6 +134,27 @@ pub fn includes_ref(glob: &str, branch_or_label: &str) -> bool {
 }
 
 impl RunOrigin {
+    /// For a pull request, the head of its target branch, if that is known.
+    pub fn target_head(&self) -> Option<RunOrigin> {
+        let RunOrigin::Git {
+            url,
+            before,
+            credentials,
+            ..
+        } = self
+        else {
+            return None;
+        };
+        Some(RunOrigin::Git {
+            url: url.clone(),
+            branch: self.pull_request()?.target_branch.clone(),
+            commit: before.clone()?,
+            before: None,
+            credentials: credentials.clone(),
+            reference: RunRef::Branch,
+        })
+    }
+
     /// The commit, when there is one.
     pub fn commit(&self) -> Option<&str> {
         match self {

@@ -11,6 +11,33 @@ use crate::runner::TaskAttempt;
 const DEPTHS: [&str; 2] = ["--depth=32", "--depth=512"];
 
 impl GitFetcher {
+    /// The files in which a pushed commit differs from any of these earlier ones; `None` if unknown.
+    pub async fn changed_since(
+        &self,
+        attempt: &TaskAttempt,
+        origin: &RunOrigin,
+        access: &RemoteAccess,
+        earlier: &[String],
+    ) -> Option<Vec<String>> {
+        if earlier.is_empty() {
+            return Some(Vec::new());
+        }
+        let order = CommitOrder::of(origin, access).ok()?;
+        let path = self.cache_path(attempt, &order);
+        let turn = self.turns.take(path.clone()).await;
+        let compare = async {
+            let remote = self.open(path, attempt, &order).await.ok()?;
+            let head = remote.fetch(self, attempt, &order);
+            let mut files = Vec::new();
+            for commit in earlier {
+                let commit = Some(commit).filter(|commit| is_object_id(commit))?;
+                files.extend(head.changed(commit, order.commit).await?);
+            }
+            Some(files)
+        };
+        run_holding(turn, compare).await
+    }
+
     /// The files that a pull request has changed since it left its target branch; `None` if unknown.
     pub async fn changed_by_pull_request(
         &self,

@@ -30,6 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{cache, dependency, revoke};
 use crate::state::images::replica;
+use crate::state::sources::unproven;
 use crate::state::workers::lease;
 use crate::state::{
     ApplyContext, CommandRejection, CommandReply, Ledger, RUN, ReplicaState, RetryRun, SubmitRun,
@@ -484,6 +485,7 @@ pub(crate) fn conclude(
     let team = record.run.team.clone();
     ledger.push_history(cx, RUN, id.0, &team, codec::encode(&record));
     ledger.report_finished_run(cx, &record);
+    unproven::record_result(ledger, &record.run);
     dependency::on_run_ended(ledger, cx, &record.run);
 }
 

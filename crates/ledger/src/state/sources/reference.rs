@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::default_branch::TriggerOwnership;
 use super::scan::BranchListing;
+use super::unproven::{self, UnprovenPushes};
 use crate::state::runs::{input_version, run};
 use crate::state::{ApplyContext, CommandRejection, CommandReply, Ledger, SubmitRun};
 
@@ -53,6 +54,9 @@ pub struct RefState {
     /// The first commit that the farm saw on the branch, once it has moved. Since cluster version 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first: Option<String>,
+    /// Its pushes since the last successful run. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) unproven: UnprovenPushes,
 }
 
 impl RefState {
@@ -252,20 +256,23 @@ pub(crate) fn observe_branches(
             false => CommandReply::Unchanged,
         });
     };
-    let credentials = repository.fetch_secret();
+    let queued = ledger.queued_origin(&repository, &branch, &commit);
+    let is_push = queued.is_none();
+    let pushed = RunOrigin::Git {
+        url: repository.url.clone(),
+        branch: branch.clone(),
+        commit: commit.clone(),
+        before: before.clone(),
+        credentials: repository.fetch_secret(),
+        reference: RunRef::Branch,
+    };
+    let (origin, cause) = queued.unwrap_or_else(|| (pushed, run::push_cause(&branch)));
     let submit = SubmitRun {
         team: repository.team,
         repository: Some(name.clone()),
-        origin: RunOrigin::Git {
-            url: repository.url,
-            branch: branch.clone(),
-            commit: commit.clone(),
-            before,
-            credentials,
-            reference: RunRef::Branch,
-        },
+        origin,
         path: repository.path,
-        cause: run::push_cause(&branch),
+        cause,
         inputs: BTreeMap::new(),
         priority: None,
         no_cache: false,
@@ -273,13 +280,22 @@ pub(crate) fn observe_branches(
     };
     let pusher = lookup.pushers.get(&branch).cloned();
     let run = run::start(ledger, cx, pusher.as_deref().unwrap_or("farm"), submit);
-    input_version::record_push(ledger, name, run, &branch, &commit);
+    if is_push {
+        input_version::record_push(ledger, name, run, &branch, &commit);
+    }
     let key = (name.clone(), branch);
     let ref_state = ledger
         .refs
         .get(&key)
         .filter(|_| ledger.has(Feature::RefLookups));
+    let mut unproven = ref_state
+        .map(|state| state.unproven.clone())
+        .unwrap_or_default();
+    if is_push && ledger.has(Feature::TrueStatuses) {
+        unproven::record_push(&mut unproven, run, before);
+    }
     let state = RefState {
+        unproven,
         commit,
         seen_at: cx.now,
         run: Some(run),
@@ -307,6 +323,7 @@ fn record_listing(
                 run: None,
                 pusher: None,
                 first: None,
+                unproven: UnprovenPushes::new(),
             };
             ledger.refs.insert(key, state);
             changed = true;

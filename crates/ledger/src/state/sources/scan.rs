@@ -186,7 +186,7 @@ impl Ledger {
         let default = spec.default_among(remote, |branch| scan.refs.contains_key(branch));
         let all = scan.refs.iter();
         let mut watched: Vec<WatchedBranch<'a>> = all
-            .filter(|(name, _)| name.len() <= BRANCH_BYTES_MAX && spec.watches(name))
+            .filter(|(name, _)| name.len() <= BRANCH_BYTES_MAX && self.watches_branch(spec, name))
             .enumerate()
             .map(|(position, (name, commit))| {
                 let ref_state = self.refs.get(&(spec.name.clone(), name.clone()));

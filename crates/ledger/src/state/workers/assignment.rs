@@ -119,18 +119,22 @@ impl Ledger {
 
     fn work_of_run(&self, run: &Run, task: &Task) -> Option<WorkOrder> {
         Some(match &task.kind {
-            TaskKind::Source => WorkOrder::Source {
-                origin: run.origin.clone(),
-                path: run.path.clone(),
-                team: run.team.clone(),
-                check_triggers: run.is_push() || run.origin.pull_request().is_some(),
-                inputs: run.inputs.clone(),
-                access: RemoteAccess {
-                    hosted: self.hosted_siblings(run),
-                    ..self.remote_access(run)
-                },
-                template_logins: self.has(Feature::TemplateLogins),
-            },
+            TaskKind::Source => {
+                let (origin, compare_with) = self.comparisons_for(run);
+                WorkOrder::Source {
+                    origin,
+                    compare_with,
+                    path: run.path.clone(),
+                    team: run.team.clone(),
+                    check_triggers: run.is_push() || run.origin.pull_request().is_some(),
+                    inputs: run.inputs.clone(),
+                    access: RemoteAccess {
+                        hosted: self.hosted_siblings(run),
+                        ..self.remote_access(run)
+                    },
+                    template_logins: self.has(Feature::TemplateLogins),
+                }
+            }
             TaskKind::Bake => {
                 let pipeline = run.pipeline.as_ref()?;
                 WorkOrder::Bake {
@@ -338,7 +342,13 @@ pub(crate) fn trust_of(ledger: &Ledger, run: &Run) -> TrustScope {
     let owner = ledger.cache_owner(&run.team);
     match (&run.origin, run.origin.pull_request()) {
         (RunOrigin::Git { url, .. }, Some(pull)) => {
-            TrustScope::PullRequest(format!("{} of {url} for {owner}", pull.number))
+            // A queue's run gets secrets, so it must not use what a fork's runs have cached.
+            let queue = if pull.is_queued() {
+                "the queue of "
+            } else {
+                ""
+            };
+            TrustScope::PullRequest(format!("{queue}{} of {url} for {owner}", pull.number))
         }
         _ => TrustScope::Upload(owner),
     }

@@ -1,8 +1,10 @@
 //! Writes the entries of commit statuses, checks and deployments.
 //!
 //! Several runs can build one commit: a retry, or a push of that commit to another branch. The
-//! status shows the newest of them that was not skipped, whatever the order in which they end.
+//! status shows the newest of them that was neither skipped nor cancelled, whatever the order in which
+//! they end.
 
+use oast_model::feature::Feature;
 use oast_model::ids::RunId;
 use oast_model::reason::{EndReason, ReasonCode};
 use oast_model::resource::{RepositorySpec, StatusSettings};
@@ -84,7 +86,7 @@ fn update_commit(ledger: &mut Ledger, cx: &ApplyContext, key: &OutboxKey, report
         open_runs.remove(&report.run);
         if finished
             .as_ref()
-            .is_none_or(|it| run_rank(it) < run_rank(report))
+            .is_none_or(|it| run_rank(ledger, it) < run_rank(ledger, report))
         {
             finished = Some(Box::new(report.clone()));
         }
@@ -94,7 +96,7 @@ fn update_commit(ledger: &mut Ledger, cx: &ApplyContext, key: &OutboxKey, report
     let newest = open_runs.iter().rev().find_map(|id| ledger.runs.get(id));
     let open = newest.map(|run| Box::new(report_of(ledger, run, &[], false)));
     let candidates = open.into_iter().chain(finished.clone());
-    let Some(best_candidate) = candidates.max_by_key(|it| run_rank(it)) else {
+    let Some(best_candidate) = candidates.max_by_key(|it| run_rank(ledger, it)) else {
         return;
     };
     let message = OutboxMessage::Run(best_candidate);
@@ -108,10 +110,11 @@ fn update_commit(ledger: &mut Ledger, cx: &ApplyContext, key: &OutboxKey, report
     }
 }
 
-/// A skipped run says nothing about its commit, so every other run comes before it.
-fn run_rank(report: &ReportedRun) -> (bool, RunId) {
-    let is_skipped = report.state == ReportedState::Ended(EndStatus::Skipped);
-    (!is_skipped, report.run)
+/// A skipped or cancelled run says nothing about its commit, so every other run comes before it.
+fn run_rank(ledger: &Ledger, report: &ReportedRun) -> (bool, bool, RunId) {
+    let has_ended_as = |status: EndStatus| report.state == ReportedState::Ended(status);
+    let is_cancelled = has_ended_as(EndStatus::Cancelled) && ledger.has(Feature::TrueStatuses);
+    (!has_ended_as(EndStatus::Skipped), !is_cancelled, report.run)
 }
 
 fn report_of(ledger: &Ledger, run: &Run, tasks: &[Task], log_lines: bool) -> ReportedRun {

@@ -347,3 +347,98 @@ fn a_state_that_changes_during_its_delivery_is_delivered_after_it() {
         ["Reading the pipeline", "Failed in source: no"]
     );
 }
+
+#[test]
+fn a_cancelled_run_does_not_replace_the_result_of_its_commit() {
+    let (mut world, mut courier) = farm();
+    world.farm(Command::RaiseVersion { to: VERSION });
+    world.push("c1");
+    courier.settle(&mut world);
+    let run = push_to(&mut world, "other", "c1");
+    courier.deliver(&mut world);
+    let reason = String::new();
+    world.farm(Command::CancelRun { run, reason });
+    courier.deliver(&mut world);
+    assert_eq!(courier.status("c1"), "Rolled out web:1");
+}
+
+/// The commits with which the source task of a push compares it, and that task's lease.
+fn comparisons(world: &mut World, commit: &str) -> (Option<Vec<String>>, LeaseToken) {
+    let run = world.push(commit);
+    let token = world.lease(run);
+    match world.ledger.assignment(token).expect("work").work {
+        WorkOrder::Source {
+            origin: RunOrigin::Git { before, .. },
+            compare_with,
+            ..
+        } => (
+            before.map(|before| [vec![before], compare_with].concat()),
+            token,
+        ),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn path_filters_see_every_change_since_the_last_successful_run() {
+    let (mut world, _) = farm();
+    world.farm(Command::RaiseVersion { to: VERSION });
+    let mut push = |commit: &str, outcome: Option<AttemptOutcome>| {
+        let (commits, token) = comparisons(&mut world, commit);
+        let outcome = outcome.unwrap_or_else(|| {
+            let work = world.ledger.assignment(token).expect("work").work;
+            AttemptOutcome::Succeeded(Box::new(world.carry_out(token, work)))
+        });
+        world
+            .worker(token, TaskReport::Finished(outcome))
+            .expect("accepted");
+        world.settle();
+        commits.map_or_else(|| "everything".to_owned(), |commits| commits.join(" "))
+    };
+    assert_eq!(push("c1", Some(failure("no", &[]))), "everything");
+    assert_eq!(push("c2", None), "everything");
+    assert_eq!(push("c3", Some(skipped())), "c2");
+    assert_eq!(push("c4", Some(skipped())), "c3 c2");
+    assert_eq!(push("c5", Some(failure("no", &[]))), "c4 c2");
+    assert_eq!(push("c6", None), "c5 c4 c2");
+    assert_eq!(push("c7", None), "c6");
+}
+
+#[test]
+fn a_merge_queue_gets_the_status_of_pull_requests_and_publishes_nothing() {
+    const QUEUE: &str = "gh-readonly-queue/main/pr-7-c0ffee";
+    let (mut world, mut courier) = farm();
+    let is_watched = |world: &World, branch: &str| {
+        let spec = &world
+            .ledger
+            .repositories()
+            .get("web")
+            .expect("declared")
+            .spec;
+        world.ledger.watches_branch(spec, branch)
+    };
+    declare(&mut world, |spec| spec.pull_requests = true);
+    assert!(
+        !is_watched(&world, QUEUE),
+        "cluster version 4 would publish it"
+    );
+    world.farm(Command::RaiseVersion { to: VERSION });
+    declare(&mut world, |spec| spec.branches = vec!["main".to_owned()]);
+    assert!(is_watched(&world, QUEUE));
+    assert!(!is_watched(&world, "gh-readonly-queue/next/pr-7-c0ffee"));
+    push_to(&mut world, QUEUE, "c1");
+    courier.settle(&mut world);
+    assert!(world.ledger.runs().is_empty() && world.ledger.versions().is_empty());
+    let subjects: Vec<&OutboxSubject> = world
+        .ledger
+        .outbox()
+        .keys()
+        .map(|key| &key.subject)
+        .collect();
+    let (commit, context) = ("c1".to_owned(), "oast/web/pr".to_owned());
+    assert_eq!(subjects, [&OutboxSubject::Commit { commit, context }]);
+    declare(&mut world, |spec| {
+        (spec.branches, spec.pull_requests) = (Vec::new(), false)
+    });
+    assert!(!is_watched(&world, QUEUE));
+}
