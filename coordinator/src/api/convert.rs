@@ -364,7 +364,9 @@ pub(super) fn fleet_to_proto(
     let previous = ledger.rollback_target(fleet);
     let blocked = ledger.blocks_in_effect(fleet);
     let unreleased = ledger.unreleased_changes(fleet);
-    let outdated = ledger.outdated_secrets(fleet);
+    let mut outdated = ledger.outdated_secrets(fleet);
+    // What the instances have is unknown.
+    outdated.retain(|_| fleet.restore.is_none());
     v1::Fleet {
         name: fleet.spec.name.to_string(),
         team: fleet.spec.team.to_string(),
@@ -388,6 +390,11 @@ pub(super) fn fleet_to_proto(
         settings_queued: fleet.releases.pending.is_some(),
         outdated_secrets: outdated.iter().map(ToString::to_string).collect(),
         deleting: fleet.deleting,
+        restore: match fleet.restore {
+            None => String::new(),
+            Some(_) if fleet.awaits_decision() => "undecided".to_owned(),
+            Some(_) => "kept".to_owned(),
+        },
         barred: fleet.barred.iter().map(ToString::to_string).collect(),
         active_rollout: string_or_empty(fleet.active.as_ref()),
         last_rollout: string_or_empty(failed.map(|(id, _)| id)),

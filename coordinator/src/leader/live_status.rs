@@ -33,6 +33,14 @@ impl StatusReader<'_> {
 
     /// What an open rollout is waiting for.
     pub(crate) fn wait(&self, rollout: &Rollout) -> Option<RolloutWait> {
+        if self
+            .ledger
+            .fleets()
+            .get(&rollout.fleet)
+            .is_some_and(|fleet| fleet.awaits_decision())
+        {
+            return Some(RolloutWait::Restored);
+        }
         let observation = self.observation(&rollout.fleet);
         let around = WaitContext {
             frozen: self.ledger.frozen(&rollout.fleet),

@@ -69,6 +69,10 @@ spec:
     .await?;
     let refused = ["rollout", "start", FLEET, "web:1", "--yes"];
     cli.run(&refused)?.failed(1, &["oast operator reconcile"])?;
+    let back = ["rollout", "rollback", FLEET, "--to", "web:1", "--yes"];
+    cli.run(&back)?.failed(1, &["oast operator reconcile"])?;
+    let waiting = cli.good(&["status"])?;
+    ensure!(waiting.contains("oast operator reconcile"), "{waiting}");
     let collect = ["operator", "store", "collect", "--yes"];
     cli.run(&collect)?.failed(1, &["nothing is collected"])?;
     cli.good(&["operator", "reconcile", "--yes"])?;

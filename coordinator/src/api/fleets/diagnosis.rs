@@ -125,6 +125,7 @@ fn is_windows(view: &Ledger, version: &VersionRef) -> bool {
 /// The instance that a request names, if it has the guest daemon.
 fn named_instance<'s>(
     view: &Ledger,
+    fleet: &FleetRecord,
     observation: &'s ObservedFleet,
     name: &str,
 ) -> Result<&'s InstanceView, Status> {
@@ -133,7 +134,7 @@ fn named_instance<'s>(
         let names = all().map(|instance| instance.name.as_str());
         return Err(status::not_found_near("instance", name, names));
     };
-    let has_daemon = |version| view.has_daemon(version);
+    let has_daemon = |version| view.may_have_daemon(fleet, version);
     if instance.version.as_ref().is_some_and(has_daemon) {
         return Ok(instance);
     }

@@ -114,7 +114,10 @@ impl ResourcesApi {
             fleet: fleet.spec.name.to_string(),
             name: name.to_string(),
             version: record.version,
-            running_version: view.running_secret(fleet, name).unwrap_or(0),
+            running_version: view
+                .running_secret(fleet, name)
+                .filter(|_| fleet.restore.is_none())
+                .unwrap_or(0),
             set_at_ms: record.set_at.as_millis(),
             set_by: record.set_by.clone(),
             problem: match self.secrets.can_open(view, &id) {

@@ -203,6 +203,10 @@ pub(crate) fn settings_notes(
             )
         })
         .collect();
+    if let Some(obstacle) = stored.and_then(FleetRecord::restore_obstacle) {
+        notes.push(format!("This changes no instance yet: {obstacle}."));
+        return notes;
+    }
     notes.extend(stored.and_then(|fleet| local_note(view, fleet, spec)));
     let owned = stored.filter(|fleet| {
         fleet.good.is_some() && !spec.azure.as_ref().is_some_and(|azure| azure.adopt)

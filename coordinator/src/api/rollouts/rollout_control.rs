@@ -241,6 +241,12 @@ impl FleetsApi {
         }
         let findings = observation.findings_for(view.has_daemon(&version));
         warnings.extend(findings.filter(|finding| !problem.contains(finding)));
+        if fleet.restore.is_some() {
+            let differences = fleet.compare_instances(Some(&observation)).err();
+            warnings.extend(differences.into_iter().flatten().map(|line| {
+                format!("this plan starts from the restored state, and also replaces what differs from it: {line}")
+            }));
+        }
         warnings.extend(early_deletions(&fleet.spec, &plan, &observation));
         let sizes: Vec<usize> = plan.batches.iter().map(|one| one.instances.len()).collect();
         let routes = view.route_notes(&fleet.spec, &version, &sizes);

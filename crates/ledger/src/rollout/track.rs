@@ -178,7 +178,9 @@ fn mark_blocked_stop(stops: &mut [TrackStop], wait: Option<&RolloutWait>) {
         Some(RolloutWait::Failure(_) | RolloutWait::Held(_)) => "paused",
         Some(RolloutWait::Frozen(_)) => "frozen",
         Some(RolloutWait::Window(_)) => "outside its window",
-        Some(RolloutWait::Provider(_) | RolloutWait::Misconfigured(_)) => "blocked",
+        Some(RolloutWait::Provider(_) | RolloutWait::Misconfigured(_) | RolloutWait::Restored) => {
+            "blocked"
+        }
         Some(RolloutWait::Replica(_)) => "awaiting the replica",
         _ => return,
     };

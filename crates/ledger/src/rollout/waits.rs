@@ -40,6 +40,8 @@ pub enum RolloutWait {
     Misconfigured(String),
     /// The hook with this command is running.
     Hook(String),
+    /// The farm was restored, and an operator decides whether it continues.
+    Restored,
 }
 
 /// External conditions that can block a rollout.
@@ -171,6 +173,7 @@ impl RolloutWait {
             RolloutWait::Replica(_) => "replica",
             RolloutWait::Hook(_) => "hook",
             RolloutWait::Misconfigured(_) => "misconfigured",
+            RolloutWait::Restored => "restored",
         }
     }
 
@@ -191,6 +194,7 @@ impl RolloutWait {
             | RolloutWait::Gate(_)
             | RolloutWait::Provider(_)
             | RolloutWait::Misconfigured(_)
+            | RolloutWait::Restored
             | RolloutWait::Hook(_)
             | RolloutWait::Replica(_) => String::new(),
         }
@@ -229,6 +233,7 @@ impl RolloutWait {
             | RolloutWait::Soak(_)
             | RolloutWait::Provider(_)
             | RolloutWait::Misconfigured(_)
+            | RolloutWait::Restored
             | RolloutWait::Hook(_)
             | RolloutWait::Replica(_)
             | RolloutWait::Gate(_) => self.to_string(),
@@ -255,6 +260,7 @@ impl fmt::Display for RolloutWait {
                 write!(f, "waiting for the full replica on Azure, because {why}")
             }
             RolloutWait::Misconfigured(why) => write!(f, "cannot start, because {why}"),
+            RolloutWait::Restored => f.write_str("waiting for `oast operator reconcile`"),
             RolloutWait::Hook(command) => write!(f, "waiting for hook `{command}`"),
             RolloutWait::Gate(why) => write!(f, "waiting, because {why}"),
         }

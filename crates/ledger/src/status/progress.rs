@@ -101,7 +101,7 @@ pub fn of_rollout(rollout: &Rollout, wait: Option<&RolloutWait>) -> StatusSummar
         RolloutWait::Failure(_) | RolloutWait::Held(_) => ("paused", StatusLevel::Warning),
         RolloutWait::Approval { .. } => ("awaiting_approval", StatusLevel::Warning),
         RolloutWait::Provider(_) => ("stalled", StatusLevel::Warning),
-        RolloutWait::Misconfigured(_) => ("waiting", StatusLevel::Warning),
+        RolloutWait::Misconfigured(_) | RolloutWait::Restored => ("waiting", StatusLevel::Warning),
         RolloutWait::Frozen(_) => ("frozen", StatusLevel::Notice),
         _ => ("waiting", StatusLevel::Notice),
     };

@@ -143,7 +143,7 @@ reason_codes! {
     "restore_undecided" RestoreUndecided { fleet: FleetName }
         => "the farm was restored, so fleet `{fleet}` stays as it is until `oast operator reconcile`";
     "kept_after_restore" KeptAfterRestore { fleet: FleetName }
-        => "fleet `{fleet}` has kept instances that differ from the restored state";
+        => "fleet `{fleet}` has kept instances that differ from the restored state, until a version is rolled out";
     "ended_after_restore" EndedAfterRestore { by: String }
         => "it was open in a restored state, and {by} kept what runs";
     "fleet_deleted" FleetDeleted { fleet: FleetName } => "fleet `{fleet}` was deleted";

@@ -13,7 +13,7 @@ const ACTIVE_RUNS_MAX: u32 = 500;
 /// Something that the user can unblock.
 #[derive(Debug, Serialize)]
 pub struct PendingAction {
-    /// The ID of the rollout or run.
+    /// The ID of the rollout or run, or the name of a restored fleet.
     pub id: String,
     pub reason: String,
     /// The command that shows what would be approved; empty for other actions.
@@ -31,6 +31,28 @@ pub struct OutstandingApproval {
     pub refusal: String,
 }
 
+/// What ends a fleet's hold after a restore.
+fn restore_action(fleet: &v1::Fleet) -> Option<PendingAction> {
+    let name = &fleet.name;
+    let (reason, command) = match fleet.restore.as_str() {
+        "undecided" => (
+            "waits for a decision after a restore",
+            format!("oast operator reconcile {name}"),
+        ),
+        "kept" if fleet.active_rollout.is_empty() => (
+            "has not been managed since a restore: push a commit, or roll out a version",
+            format!("oast rollout start {name} VERSION"),
+        ),
+        _ => return None,
+    };
+    Some(PendingAction {
+        id: name.clone(),
+        reason: format!("Fleet {name} {reason}"),
+        review: String::new(),
+        command,
+    })
+}
+
 /// Finds the actions on `fleets` and on the runs of `team`, or of all teams if it is empty,
 /// and the approvals that are left to other users.
 pub async fn find_pending_actions(
@@ -39,6 +61,7 @@ pub async fn find_pending_actions(
     fleets: &[v1::Fleet],
 ) -> Result<(Vec<PendingAction>, Vec<OutstandingApproval>), Status> {
     let (mut actions, mut approvals) = (Vec::new(), Vec::new());
+    actions.extend(fleets.iter().filter_map(restore_action));
     for fleet in fleets.iter().filter(|fleet| needs_user(fleet)) {
         // Only this call tells whether the user is allowed to act.
         let rollout = rollout::fetch_rollout(client, &fleet.active_rollout).await?;

@@ -62,7 +62,7 @@ impl DiagnosisApi {
         let observation = self.diagnosable(&view, fleet)?;
         let instance = match request.instance.as_str() {
             "" => any_instance(&observation)?,
-            name => named_instance(&view, &observation, name)?,
+            name => named_instance(&view, fleet, &observation, name)?,
         };
         let started = v1::ExecStarted {
             instance: instance.name.to_string(),

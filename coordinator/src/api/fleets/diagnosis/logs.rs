@@ -49,7 +49,7 @@ impl DiagnosisApi {
         check_limits(&params)?;
         let observation = self.diagnosable(&view, fleet)?;
         for instance in &params.instances {
-            named_instance(&view, &observation, instance)?;
+            named_instance(&view, fleet, &observation, instance)?;
         }
         check_units(&params.units, &service_names(&view, fleet, &observation))?;
         let name = fleet.spec.name.clone();

@@ -34,7 +34,7 @@ impl DiagnosisApi {
         let observation = self.diagnosable(&view, fleet)?;
         let has_daemon = |one: &&InstanceView| {
             let version = one.version.as_ref();
-            version.is_some_and(|version| view.has_daemon(version))
+            version.is_some_and(|version| view.may_have_daemon(fleet, version))
         };
         let instances = observation.instances.iter().filter(has_daemon);
         let mut instances: Vec<v1::InstanceUsage> = instances.map(of_instance).collect();

@@ -13,12 +13,11 @@ mod differences;
 mod numbers;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use oast_model::cleanup::{FAST, copy_name};
 use oast_model::feature::Feature;
 use oast_model::fleet::VersionRef;
-use oast_model::ids::{EPOCH_ORIGIN, RunId, Seq, TaskId};
+use oast_model::ids::{RunId, Seq, TaskId};
 use oast_model::names::{FleetName, SetName};
 use oast_model::principal::{AccessVerb, Principal};
 use oast_model::reason::{EndReason, ReasonCode};
@@ -43,8 +42,6 @@ pub type SetSizes = BTreeMap<SetName, u32>;
 pub struct RestoreHold {
     /// The time of the last command that the restored state contains.
     pub state_at: Timestamp,
-    /// The time of the restore.
-    pub restored_at: Timestamp,
 }
 
 /// Why the farm leaves a fleet's instances alone.
@@ -102,12 +99,8 @@ impl Ledger {
         if self.farm().version_held && !self.has(Feature::RestoreHolds) {
             return;
         }
-        let restored_at = EPOCH_ORIGIN + Duration::from_secs(epoch);
-        self.skip_lost_numbers(restored_at.since(state_at));
-        self.farm_mut().restored = Some(RestoreHold {
-            state_at,
-            restored_at,
-        });
+        self.skip_lost_numbers(epoch);
+        self.farm_mut().restored = Some(RestoreHold { state_at });
         let hold = |fleet: &mut FleetRecord| fleet.restore = Some(FleetRestore::Undecided);
         self.fleets.update_where(|_| true, hold);
         let doubtful = self.cleanup_records.keys();
@@ -163,7 +156,7 @@ impl Ledger {
         }
         let mut fleets = self.fleets.iter();
         let obstacle = fleets.find_map(|(_, fleet)| fleet.restore_obstacle())?;
-        Some(format!("{obstacle}: roll out a version to it first"))
+        Some(obstacle.to_string())
     }
 
     /// The open runs that may have ended after the restored state.

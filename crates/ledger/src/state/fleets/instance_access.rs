@@ -59,6 +59,13 @@ impl Ledger {
         self.app_of(version).is_some_and(AppSpec::has_daemon)
     }
 
+    /// Whether a version on this fleet has the guest daemon. One that a restore has lost is taken to be
+    /// like the stable version.
+    pub fn may_have_daemon(&self, fleet: &FleetRecord, version: &VersionRef) -> bool {
+        let is_lost = fleet.restore.is_some() && !self.versions.contains(version);
+        self.has_daemon(fleet.good.as_ref().filter(|_| is_lost).unwrap_or(version))
+    }
+
     /// The versions with a guest daemon that a fleet runs or moves between.
     pub fn daemon_versions(
         &self,
@@ -73,7 +80,9 @@ impl Ledger {
             .into_iter()
             .flat_map(|observation| &observation.instances);
         versions.extend(instances.filter_map(|view| view.version.as_ref()));
-        let with_daemon = versions.into_iter().filter(|one| self.has_daemon(one));
+        let with_daemon = versions
+            .into_iter()
+            .filter(|one| self.may_have_daemon(fleet, one));
         with_daemon.cloned().collect()
     }
 

@@ -37,8 +37,8 @@ use crate::state::runs::run;
 use crate::state::version::is_default;
 use crate::state::workers::lease;
 use crate::state::{
-    ApplyContext, BatchFault, CommandRejection, CommandReply, FleetTarget, Ledger, ROLLOUT,
-    RanWell, ReplicaWait, RolloutHooks, RolloutSettings, SettingsIntent,
+    ApplyContext, BatchFault, CommandRejection, CommandReply, FleetRecord, FleetTarget, Ledger,
+    ROLLOUT, RanWell, ReplicaWait, RolloutHooks, RolloutSettings, SettingsIntent,
 };
 
 /// The phase of a rollout.
@@ -516,6 +516,10 @@ pub(crate) fn abort(
     };
     let rollout = ledger.rollouts.get(&id).ok_or_else(not_found)?;
     ledger.check_access(who, AccessVerb::Rollout, Some(&rollout.team))?;
+    ledger
+        .fleets
+        .get(&rollout.fleet)
+        .map_or(Ok(()), FleetRecord::check_decided)?;
     if rollout.phase == RolloutPhase::RollingBack {
         return Ok(CommandReply::Unchanged);
     }

@@ -54,12 +54,6 @@ pub(crate) struct DeletedSecret {
     withdrawn: bool,
 }
 
-impl DeletedSecret {
-    pub(crate) const fn version(&self) -> u64 {
-        self.last.version
-    }
-}
-
 impl SecretRecord {
     /// Whether the value must no longer be used.
     pub fn is_expired(&self, now: Timestamp) -> bool {

@@ -43,6 +43,7 @@ struct RestoredFleetOutput {
     name: String,
     team: String,
     kept: bool,
+    observed: bool,
     differences: Vec<String>,
     open_work: Vec<String>,
 }
@@ -53,6 +54,7 @@ impl From<v1::ReconcileResponse> for ReconcileOutput {
             name: fleet.name,
             team: fleet.team,
             kept: fleet.kept,
+            observed: fleet.observed,
             differences: fleet.differences,
             open_work: fleet.open_work,
         });
@@ -141,6 +143,7 @@ fn describe_differences(found: &ReconcileOutput) -> String {
     }
     for fleet in &found.fleets {
         let standing = match (fleet.differences.is_empty(), fleet.kept) {
+            _ if !fleet.observed => "cannot be compared",
             (true, _) => "matches",
             (false, true) => "differs, and was kept",
             (false, false) => "differs",
@@ -170,6 +173,10 @@ fn describe_result(args: &Args, found: &ReconcileOutput) -> String {
         let _ = match (args.enforce, fleet.differences.is_empty()) {
             (_, true) => writeln!(text, "Fleet {name} is managed again."),
             (true, false) => writeln!(text, "Fleet {name} is returning to the restored state."),
+            (false, false) if !fleet.observed => writeln!(
+                text,
+                "Fleet {name} is kept as it runs. Once a worker observes it, run this command again."
+            ),
             (false, false) => writeln!(
                 text,
                 "Fleet {name} is kept as it runs, without repairs, scaling or jobs. To end that, push a commit or run `oast rollout start`."

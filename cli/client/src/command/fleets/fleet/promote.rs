@@ -42,8 +42,17 @@ pub async fn promote_fleet(
     let client = connect.client()?;
     let from = fetch_fleet(&client, &args.from).await?;
     let to = fetch_fleet(&client, &args.to).await?;
+    if !from.restore.is_empty() {
+        let message = format!(
+            "the farm was restored, and does not know what fleet `{}` runs",
+            from.name
+        );
+        return Err(CliError::failed(message)
+            .hint("see `oast operator reconcile --dry-run`")
+            .into());
+    }
     let version = version_to_promote(&from, &to)?;
-    let is_idle = to.active_rollout.is_empty() && to.requested.is_empty();
+    let is_idle = to.active_rollout.is_empty() && to.requested.is_empty() && to.restore.is_empty();
     if to.good == version && is_idle {
         let (name, text) = (
             to.name.clone(),

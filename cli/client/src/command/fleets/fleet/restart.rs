@@ -39,7 +39,7 @@ pub async fn restart_fleet(
     let client = connect.client()?;
     let fleet = super::fetch_fleet(&client, &args.fleet).await?;
     let may_change = !fleet.outdated_secrets.is_empty() || !fleet.unreleased_settings.is_empty();
-    if args.instances.is_empty() && may_change && fleet.observed {
+    if args.instances.is_empty() && may_change && fleet.observed && fleet.restore.is_empty() {
         let request = v1::PlanRolloutRequest {
             fleet: args.fleet.clone(),
             version: fleet.good.clone(),

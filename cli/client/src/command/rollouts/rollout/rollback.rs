@@ -43,6 +43,15 @@ pub async fn roll_back(
     mistakes::check_version(&client, name, args.to.as_deref().unwrap_or_default()).await?;
     let version = match &args.to {
         Some(version) => version.clone(),
+        None if !fleet.restore.is_empty() => {
+            let message =
+                format!("the farm was restored, and does not know what fleet `{name}` ran last");
+            let hint = match fleet.restore.as_str() {
+                "kept" => "choose a version with --to; to see the versions, run `oast image list`",
+                _ => "decide with `oast operator reconcile`",
+            };
+            return Err(CliError::failed(message).hint(hint).into());
+        }
         None if fleet.good.is_empty() && !fleet.active_rollout.is_empty() => {
             let message = format!("fleet `{name}` has no stable version yet");
             let hint = format!("to stop its rollout, run `oast rollout abort {name}`");
@@ -66,14 +75,16 @@ pub async fn roll_back(
     // After a change of only settings, the target of a rollback is the running version.
     let is_default = version == fleet.previous_good;
     let is_running = version == fleet.good && version == fleet.target && !is_default;
-    if is_running && fleet.active_rollout.is_empty() {
+    if is_running && fleet.active_rollout.is_empty() && fleet.restore.is_empty() {
         print_note(format!(
             "Fleet {name} is already running {version}. To roll it out again: oast rollout start \
              {name} {version}"
         ));
         return Ok(ProcessExit::Ok);
     }
-    let now = if fleet.target.is_empty() {
+    let now = if !fleet.restore.is_empty() {
+        "what it has run since the backup".to_owned()
+    } else if fleet.target.is_empty() {
         "nothing".to_owned()
     } else {
         release::release_name(&fleet.target, fleet.target_revision)

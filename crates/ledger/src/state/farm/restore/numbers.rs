@@ -1,15 +1,10 @@
 //! Keeps the numbers of versions, settings, secrets and resources above those that a restore has lost.
 //!
-//! Nothing that survives knows all of those: the store may be restored too, and an instance may be
-//! unreachable. But no counter advances faster than the clock, so it is enough to skip one number for
-//! each lost second.
-
-use std::time::Duration;
+//! Nothing that survives knows all of those: the store may be restored too, an instance may be
+//! unreachable, and another backup may have been restored before. But no counter advances faster than
+//! the clock, so all of them continue from the restore's epoch, which counts seconds.
 
 use crate::state::Ledger;
-
-/// Both ends of the lost time are rounded to seconds.
-const ROUNDING: u64 = 2;
 
 impl Ledger {
     /// The number that follows `last` in any counter that users or instances see.
@@ -17,35 +12,15 @@ impl Ledger {
         last.max(self.farm().number_floor) + 1
     }
 
-    pub(super) fn skip_lost_numbers(&mut self, lost: Duration) {
-        let floor = self.highest_number() + lost.as_secs() + ROUNDING;
-        self.farm_mut().number_floor = floor;
+    pub(super) fn skip_lost_numbers(&mut self, epoch: u64) {
+        self.farm_mut().number_floor = epoch;
         // A client that has read a lost revision must not find it again.
+        let skip = |revision: &mut u64| *revision = epoch.max(*revision + 1);
         self.teams
-            .update_where(|_| true, |team| team.revision = floor);
+            .update_where(|_| true, |team| skip(&mut team.revision));
         self.repositories
-            .update_where(|_| true, |record| record.revision = floor);
+            .update_where(|_| true, |record| skip(&mut record.revision));
         self.fleets
-            .update_where(|_| true, |fleet| fleet.revision = floor);
-    }
-
-    fn highest_number(&self) -> u64 {
-        let images = self.images.iter().map(|(_, image)| u64::from(image.newest));
-        let teams = self.teams.iter().map(|(_, team)| team.revision);
-        let repositories = self.repositories.iter().map(|(_, record)| record.revision);
-        let secrets = self.secrets.iter().map(|(_, secret)| secret.version);
-        let deleted = self
-            .deleted_secrets
-            .iter()
-            .map(|(_, secret)| secret.version());
-        let fleets = self.fleets.iter().flat_map(|(_, fleet)| {
-            let secrets = fleet.releases.secrets.values();
-            let secrets = secrets.map(|secret| secret.record.version);
-            secrets.chain([fleet.revision, fleet.releases.last.0])
-        });
-        let all = images.chain(teams).chain(repositories).chain(secrets);
-        all.chain(deleted)
-            .chain(fleets)
-            .fold(self.farm().number_floor, u64::max)
+            .update_where(|_| true, |fleet| skip(&mut fleet.revision));
     }
 }

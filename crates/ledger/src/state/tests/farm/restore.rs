@@ -107,6 +107,33 @@ fn nothing_changes_before_the_decision() {
 }
 
 #[test]
+fn an_open_rollout_cannot_be_aborted_before_the_decision() {
+    let mut world = running(1);
+    move_to(&mut world, 1, false);
+    let backup = back_up(&mut world);
+    restore(&mut world, &backup);
+    let abort = Command::AbortRollout {
+        rollout: open(&world).id,
+        reason: String::new().into(),
+        errored: false,
+    };
+    let refusal = act(&mut world, "ann", abort).expect_err("nothing would roll back");
+    assert!(
+        refusal.to_string().contains("oast operator reconcile"),
+        "{refusal}"
+    );
+}
+
+#[test]
+fn the_daemons_of_a_lost_version_are_watched() {
+    let world = kept();
+    let watched = world
+        .ledger
+        .daemon_versions(prod(&world), Some(&world.seen));
+    assert_eq!(watched, [world.version(1), world.version(2)]);
+}
+
+#[test]
 fn each_difference_is_listed() {
     let mut world = behind();
     let differences = |world: &World| {
@@ -232,11 +259,13 @@ fn work_that_was_open_at_any_moment_ends_or_resumes_with_the_decision() {
 }
 
 #[test]
-fn no_number_is_issued_again_however_often_a_backup_is_restored() {
+fn no_number_is_issued_again_whichever_backups_are_restored() {
     let mut world = running(1);
-    let backup = back_up(&mut world);
+    let older = back_up(&mut world);
+    world.now += DAY * 7;
+    let newer = back_up(&mut world);
     let mut issued = [0; 4];
-    for round in 0..3 {
+    for (round, backup) in [&older, &older, &newer, &older].into_iter().enumerate() {
         deploy(&mut world, &format!("d{round}"));
         declare(
             &mut world,
@@ -259,7 +288,7 @@ fn no_number_is_issued_again_however_often_a_backup_is_restored() {
             "{numbers:?}"
         );
         issued = numbers;
-        restore(&mut world, &backup);
+        restore(&mut world, backup);
         decide(&mut world, None, false);
     }
 }
