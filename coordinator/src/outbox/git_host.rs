@@ -21,7 +21,12 @@ pub(super) async fn post_to_git_host(
     base_url: &str,
 ) -> Result<u32, AttemptFailure> {
     let posted = match (&planned.key.subject, &planned.entry.message) {
-        (OutboxSubject::Commit { commit, context }, OutboxMessage::Run(run)) => {
+        (
+            OutboxSubject::Commit {
+                commit, context, ..
+            },
+            OutboxMessage::Run(run),
+        ) => {
             let status = CommitStatus {
                 commit: commit.clone(),
                 context: context.clone(),

@@ -104,6 +104,9 @@ pub enum OutboxSubject {
         commit: String,
         /// The status's name.
         context: String,
+        /// The pull request, on a host that shows statuses on those. Since cluster version 5.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pull_request: Option<u64>,
     },
     /// The deployment of a rollout.
     Rollout(RolloutId),

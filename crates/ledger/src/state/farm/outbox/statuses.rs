@@ -7,7 +7,7 @@
 use oast_model::feature::Feature;
 use oast_model::ids::RunId;
 use oast_model::reason::{EndReason, ReasonCode};
-use oast_model::resource::{RepositorySpec, StatusSettings};
+use oast_model::resource::{GitHostKind, RepositorySpec, StatusSettings};
 use oast_model::task::{EndStatus, RunOrigin, StepPhase, Task};
 
 use super::message::{bounded_details, bounded_reason, truncate_to_line};
@@ -23,7 +23,14 @@ pub(super) fn run_changed(ledger: &mut Ledger, cx: &ApplyContext, run: &Run, tas
     let Some((spec, settings, commit)) = reported_to(ledger, run) else {
         return;
     };
+    // Azure DevOps shows a pull request only its own statuses, and not those of its commit.
+    let is_per_request = ledger.has(Feature::TrueStatuses)
+        && spec
+            .git_host()
+            .is_some_and(|host| host.kind == GitHostKind::AzureDevops);
+    let pull_request = run.origin.pull_request().filter(|_| is_per_request);
     let subject = OutboxSubject::Commit {
+        pull_request: pull_request.map(|head| head.number),
         commit: commit.to_owned(),
         context: context_of(spec, settings, &run.origin),
     };

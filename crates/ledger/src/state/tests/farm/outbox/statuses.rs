@@ -436,9 +436,44 @@ fn a_merge_queue_gets_the_status_of_pull_requests_and_publishes_nothing() {
         .map(|key| &key.subject)
         .collect();
     let (commit, context) = ("c1".to_owned(), "oast/web/pr".to_owned());
-    assert_eq!(subjects, [&OutboxSubject::Commit { commit, context }]);
+    assert_eq!(
+        subjects,
+        [&OutboxSubject::Commit {
+            commit,
+            context,
+            pull_request: None
+        }]
+    );
     declare(&mut world, |spec| {
         (spec.branches, spec.pull_requests) = (Vec::new(), false)
     });
     assert!(!is_watched(&world, QUEUE));
+}
+
+#[test]
+fn on_azure_devops_each_pull_request_of_a_commit_gets_its_result() {
+    let (mut world, mut courier) = farm();
+    world.farm(Command::RaiseVersion { to: VERSION });
+    report_to(&mut world, GitHostKind::AzureDevops);
+    declare(&mut world, |spec| spec.pull_requests = true);
+    let head = |number: u64| PullRequestHead {
+        number,
+        target_branch: "main".to_owned(),
+        ..PullRequestHead::default()
+    };
+    let scan =
+        OtherRefsScan::PullRequests([1, 2].map(|number| (head(number), "c1".to_owned())).into());
+    let since = world.ledger.seq();
+    report(&mut world, &scan, since);
+    courier.settle(&mut world);
+    let results = world
+        .ledger
+        .outbox()
+        .iter()
+        .map(|(_, entry)| match &entry.message {
+            OutboxMessage::Run(run) => (run.pull_request, delivery::describe_run(run)),
+            other => panic!("{other:?}"),
+        });
+    let passed = |number: u64| (Some(number), "Passed".to_owned());
+    assert_eq!(results.collect::<Vec<_>>(), [passed(1), passed(2)]);
 }
