@@ -137,7 +137,10 @@ pub(crate) fn visible_version(
     let parents = parents.collect();
     if caller.can_view(&version.team) {
         let has_copy = view.has(Feature::VersionExpiry) && view.deletes_copies_of(&version.version);
-        let deletable_copy = has_copy.then(|| copy_name(version.run)).unwrap_or_default();
+        let deletable_copy = match has_copy {
+            true => copy_name(version.run),
+            false => String::new(),
+        };
         return v1::ImageVersion {
             parents,
             deletable_copy,

@@ -83,6 +83,17 @@ impl FleetRecord {
         })
     }
 
+    /// Manages the fleet again after a successful rollout. What it ran before that is unknown, so a
+    /// return to any earlier release would skip it, and needs a user's choice.
+    pub(crate) fn end_kept_state(&mut self) {
+        self.restore = None;
+        self.previous_good = None;
+        self.releases.earlier.clear();
+        for well in &mut self.well {
+            well.passed = true;
+        }
+    }
+
     /// Refuses a change of its instances before the decision.
     pub(crate) fn check_decided(&self) -> Result<(), CommandRejection> {
         match self.restore_obstacle().filter(|_| self.awaits_decision()) {

@@ -104,8 +104,9 @@ impl<'a> Chooser<'a> {
             let newest = self.fleet.secret(name).map(|secret| secret.newest());
             let running = self.good.secrets.get(name).cloned();
             let pinned = match age {
-                SecretAge::Newest => newest.or(running),
-                SecretAge::Running => running.or(newest),
+                // After a restore, the good release's versions may not be the running ones.
+                SecretAge::Running if self.fleet.restore.is_none() => running.or(newest),
+                SecretAge::Running | SecretAge::Newest => newest.or(running),
             };
             Some((name.clone(), pinned?))
         };
@@ -358,7 +359,7 @@ impl FleetRecord {
     fn earlier_release(&self, version: &VersionRef) -> Option<&ReleaseRef> {
         let mut earlier = self.releases.earlier.iter();
         match self.good.as_ref() == Some(version) {
-            true => self.earlier_settings(),
+            true => self.earlier_settings().filter(|_| self.restore.is_none()),
             false => earlier.find(|release| release.version == *version),
         }
     }

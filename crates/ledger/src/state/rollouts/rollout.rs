@@ -622,9 +622,6 @@ pub(crate) fn finish(
     let cause = Box::new(rollout.reason.clone().unwrap_or_default());
     let result = match phase {
         RolloutPhase::Succeeded => {
-            if rollout.follows_restore && !fleet.awaits_decision() {
-                fleet.restore = None;
-            }
             if fleet.good.as_ref() != Some(&rollout.to) && version >= 3 {
                 fleet.settle_on(rollout, &newer, cx.now);
             } else if fleet.good.as_ref() != Some(&rollout.to) {
@@ -642,6 +639,9 @@ pub(crate) fn finish(
                     );
                     fleet.well.truncate(WELL_MAX);
                 }
+            }
+            if rollout.follows_restore && !fleet.awaits_decision() {
+                fleet.end_kept_state();
             }
             Ok(())
         }

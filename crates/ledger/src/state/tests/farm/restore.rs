@@ -2,6 +2,7 @@
 
 use oast_model::ids::EPOCH_ORIGIN;
 
+use crate::state::tests::rollouts::releases::rotate;
 use crate::state::tests::rollouts::script::*;
 use crate::state::tests::*;
 use crate::status::of_fleet;
@@ -131,6 +132,34 @@ fn the_daemons_of_a_lost_version_are_watched() {
         .ledger
         .daemon_versions(prod(&world), Some(&world.seen));
     assert_eq!(watched, [world.version(1), world.version(2)]);
+}
+
+#[test]
+fn the_restored_release_is_no_default_target_once_a_kept_fleet_has_moved_on() {
+    let mut world = kept();
+    deploy(&mut world, "c3");
+    assert_eq!(world.ledger.rollback_target(prod(&world)), None);
+    move_to(&mut world, 1, true);
+    world.settle();
+    assert_eq!(serving(&world), [1, 1, 1]);
+}
+
+#[test]
+fn a_rollback_of_a_kept_fleet_brings_the_stable_settings_with_the_newest_secrets() {
+    let mut world = running(1);
+    rotate(&mut world, "monday");
+    declare(&mut world, "settings: { env: { PW: { secret: db } } }");
+    world.settle();
+    let backup = back_up(&mut world);
+    deploy(&mut world, "c2");
+    restore(&mut world, &backup);
+    decide(&mut world, None, false);
+    rotate(&mut world, "tuesday");
+    move_to(&mut world, 1, true);
+    world.settle();
+    let (fleet, pw) = (prod(&world), name("db"));
+    let newest = fleet.secret(&pw).map(|secret| secret.record.version);
+    assert_eq!(world.ledger.running_secret(fleet, &pw), newest);
 }
 
 #[test]

@@ -67,7 +67,7 @@ fn secret(fleet: &str, value: &str) -> Command {
     }))
 }
 
-fn rotate(world: &mut World, value: &str) {
+pub(crate) fn rotate(world: &mut World, value: &str) {
     ask(world, secret("web-prod", value)).expect("stored");
 }
 

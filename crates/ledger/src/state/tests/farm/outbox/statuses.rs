@@ -455,7 +455,10 @@ fn on_azure_devops_each_pull_request_of_a_commit_gets_its_result() {
     let (mut world, mut courier) = farm();
     world.farm(Command::RaiseVersion { to: VERSION });
     report_to(&mut world, GitHostKind::AzureDevops);
-    declare(&mut world, |spec| spec.pull_requests = true);
+    declare(&mut world, |spec| {
+        spec.url = "https://dev.azure.com/acme/shop/_git/web".to_owned();
+        spec.pull_requests = true;
+    });
     let head = |number: u64| PullRequestHead {
         number,
         target_branch: "main".to_owned(),
