@@ -86,10 +86,10 @@ impl BlockingHttpResponse {
         &self.response.headers
     }
 
-    /// Whether a redirect led to another origin.
+    /// The URL that answered, if a redirect led to another origin.
     #[must_use]
-    pub fn is_foreign(&self) -> bool {
-        self.response.is_foreign
+    pub fn foreign_url(&self) -> Option<&url::Url> {
+        self.response.foreign_url.as_ref()
     }
 
     /// See [`HttpResponse::bytes`].

@@ -178,7 +178,8 @@ impl HttpClient {
                     request = Cow::Owned(request.redirect(response.status, location.as_bytes())?);
                 }
                 _ => {
-                    response.is_foreign = request.url.origin() != first.url.origin();
+                    let is_foreign = request.url.origin() != first.url.origin();
+                    response.foreign_url = is_foreign.then(|| request.url.clone());
                     return Ok(response);
                 }
             }

@@ -40,6 +40,8 @@ pub enum EgressRefusal {
     OwnAddress,
     /// In the operator's deny list.
     Denied,
+    /// Not in the operator's list of permitted targets.
+    Unlisted,
 }
 
 impl fmt::Display for EgressRefusal {
@@ -52,6 +54,7 @@ impl fmt::Display for EgressRefusal {
             Self::Reserved => "a reserved address",
             Self::OwnAddress => "an address of the worker itself",
             Self::Denied => "an address the operator has denied",
+            Self::Unlisted => "not in `permit.outbound`",
         })
     }
 }

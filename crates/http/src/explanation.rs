@@ -63,7 +63,14 @@ pub fn printable_line(text: &str) -> String {
 fn json_message(text: &str) -> Option<String> {
     let document: Value = serde_json::from_str(text).ok()?;
     let field = |pointer: &&str| document.pointer(pointer)?.as_str();
-    MESSAGE_FIELDS.iter().find_map(field).map(str::to_owned)
+    let message = MESSAGE_FIELDS.iter().find_map(field)?;
+    // GitHub's message is only "Validation Failed".
+    Some(
+        match field(&"/errors/0/message").filter(|cause| *cause != message) {
+            Some(cause) => format!("{message}: {cause}"),
+            None => message.to_owned(),
+        },
+    )
 }
 
 /// The text of the first element with this lower-case name.
@@ -96,6 +103,15 @@ mod tests {
         ] {
             assert_eq!(forbidden(body).as_deref(), Some("Quota used up."), "{body}");
         }
+    }
+
+    #[test]
+    fn a_general_message_is_followed_by_its_first_cause() {
+        let body = r#"{"message":"Validation Failed","errors":[{"message":"Too many hooks"}]}"#;
+        assert_eq!(
+            forbidden(body).unwrap(),
+            "Validation Failed: Too many hooks"
+        );
     }
 
     #[test]

@@ -18,6 +18,9 @@ pub struct AddressPermits {
     /// Targets that a fleet's `local.connect` may name, each as `ADDRESS:PORT`, `NETWORK/BITS:PORT`
     /// or `NAME:PORT`. A network includes no loopback or metadata address. Default: none.
     pub connect: Vec<TargetRule>,
+    /// Targets that every instance may look up and connect to by itself, in the same forms. A network
+    /// also permits the names of its addresses, but none of this host. Default: none.
+    pub outbound: OutboundTargets,
     /// Addresses besides loopback on which a fleet may listen, such as `0.0.0.0`. Default: none.
     pub listen: Vec<IpAddr>,
 }
@@ -36,7 +39,39 @@ impl AddressPermits {
     }
 }
 
-/// One entry of `permit.connect`.
+/// The targets of `permit.outbound`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+pub struct OutboundTargets(pub Vec<TargetRule>);
+
+impl OutboundTargets {
+    /// Whether a rule permits `HOST:PORT`.
+    #[must_use]
+    pub fn allows_target(&self, target: &str) -> bool {
+        self.0.iter().any(|rule| rule.covers(target))
+    }
+
+    /// Whether a rule names exactly this `HOST:PORT`, and not only a network around it.
+    #[must_use]
+    pub fn names_target(&self, target: &str) -> bool {
+        let target = target.parse::<TargetRule>();
+        let is_host = |target: &TargetRule| !matches!(target.hosts, RuleHosts::Network(..));
+        target.is_ok_and(|target| is_host(&target) && self.0.contains(&target))
+    }
+
+    /// The ports of all rules.
+    pub fn ports(&self) -> impl Iterator<Item = u16> {
+        self.0.iter().map(|rule| rule.port)
+    }
+
+    /// Whether the address of a name that no rule names may be permitted.
+    #[must_use]
+    pub fn has_addresses(&self) -> bool {
+        let is_name = |rule: &TargetRule| matches!(rule.hosts, RuleHosts::Name(_));
+        !self.0.iter().all(is_name)
+    }
+}
+
+/// One entry of `permit.connect` or `permit.outbound`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct TargetRule {
@@ -166,7 +201,7 @@ mod tests {
             connect: ["0.0.0.0/0:80", "[::]/0:80"]
                 .map(|rule| rule.parse().unwrap())
                 .into(),
-            listen: Vec::new(),
+            ..AddressPermits::default()
         };
         assert!(permits.allows_target("192.0.2.1:80"));
         for host in [

@@ -74,8 +74,8 @@ pub struct HttpResponse {
     limits: RequestLimits,
     /// The credentials that the request carried.
     secrets: Vec<Secret<String>>,
-    /// Whether a redirect led to another origin.
-    pub(crate) is_foreign: bool,
+    /// The URL that answered, if a redirect led to another origin.
+    pub(crate) foreign_url: Option<url::Url>,
 }
 
 /// Omits the headers, which may hold cookies and signed URLs.
@@ -113,7 +113,7 @@ impl HttpResponse {
             host: host.to_owned(),
             limits,
             secrets,
-            is_foreign: false,
+            foreign_url: None,
         }
     }
 
@@ -151,7 +151,7 @@ impl HttpResponse {
     /// There is none after a redirect to another origin. Otherwise a server could make us quote a
     /// service that only we can reach.
     pub async fn explanation(&mut self) -> Option<String> {
-        if self.is_foreign {
+        if self.foreign_url.is_some() {
             return None;
         }
         let mut body = Vec::new();

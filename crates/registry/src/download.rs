@@ -129,6 +129,13 @@ impl BlobTransfer<'_> {
         match response.status() {
             StatusCode::PARTIAL_CONTENT => {}
             StatusCode::OK => self.restart()?,
+            StatusCode::NOT_FOUND if self.layer.is_foreign => {
+                return Err(RegistryError::invalid(format!(
+                    "its layer {} is foreign: it is kept outside the registry, from where Oast does \
+                     not fetch; build the image again from a base without such layers",
+                    self.layer.digest
+                )));
+            }
             _ => return Err(RegistryError::of_response(response)),
         }
         let mut buffer = vec![0; BUFFER_BYTES];

@@ -61,6 +61,8 @@ pub(crate) enum LoginChallenge {
     Bearer {
         realm: String,
         service: Option<String>,
+        /// The repository in its scope. A proxy names the one behind it.
+        scope: Option<String>,
     },
 }
 
@@ -87,6 +89,10 @@ impl LoginChallenge {
             "bearer" => Some(Self::Bearer {
                 realm: parameters.remove("realm")?,
                 service: parameters.remove("service"),
+                scope: parameters.get("scope").and_then(|scope| {
+                    let (name, _) = scope.strip_prefix("repository:")?.split_once(':')?;
+                    (!name.contains([' ', ',', '*'])).then(|| name.to_owned())
+                }),
             }),
             _ => None,
         }
@@ -101,7 +107,12 @@ impl LoginChallenge {
         repository: &str,
         credentials: Option<&RegistryCredentials>,
     ) -> Result<Option<Secret<String>>, RegistryError> {
-        let Self::Bearer { realm, service } = self else {
+        let Self::Bearer {
+            realm,
+            service,
+            scope,
+        } = self
+        else {
             return Ok(credentials.map(RegistryCredentials::basic));
         };
         let url = Url::parse(realm).ok();
@@ -111,10 +122,13 @@ impl LoginChallenge {
                 "the registry's token service `{realm}` is not an HTTPS URL"
             ))
         })?;
-        // The scope is ours, so that a registry cannot obtain a wider token with the password.
+        // The action is ours, so that a registry cannot obtain a token for pushing with the password.
+        let names = [repository]
+            .into_iter()
+            .chain(scope.as_deref().filter(|name| *name != repository));
         url.query_pairs_mut()
             .extend_pairs(service.iter().map(|service| ("service", service)))
-            .append_pair("scope", &format!("repository:{repository}:pull"));
+            .extend_pairs(names.map(|name| ("scope", format!("repository:{name}:pull"))));
         let mut request = HttpRequest::new(Method::GET, url);
         if let Some(credentials) = credentials {
             request.authorize(credentials.basic().expose());
@@ -182,10 +196,11 @@ mod tests {
         let bearer = Some(LoginChallenge::Bearer {
             realm: "https://auth.test/token?a=b".to_owned(),
             service: Some("hub".to_owned()),
+            scope: None,
         });
         for text in [
             r#"Bearer realm="https://auth.test/token?a=b",service="hub""#,
-            r#"bearer scope="repository:a:pull,push", Service=hub, realm = "https://auth.test/token?a=b""#,
+            r#"bearer scope="registry:a:pull,push", Service=hub, realm = "https://auth.test/token?a=b""#,
             r#"Bearer error="say \"realm=x\"",realm="https://auth.test/token?a=b",service=hub"#,
         ] {
             assert_eq!(LoginChallenge::parse(text), bearer, "{text}");

@@ -33,6 +33,8 @@ pub struct RemoteLayer {
     pub size: u64,
     /// The digest of its uncompressed content.
     pub content: String,
+    /// Whether the manifest names other places for it, so that the registry need not have it.
+    pub is_foreign: bool,
 }
 
 /// An index if it has no `config`, otherwise the manifest of one image.
@@ -54,6 +56,8 @@ struct BlobDescriptor {
     digest: String,
     size: u64,
     platform: Option<ImagePlatform>,
+    #[serde(deserialize_with = "null_as_default")]
+    urls: Vec<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -206,6 +210,7 @@ impl ManifestDocument {
                 digest: blob.digest.clone(),
                 size: blob.size,
                 content: content.clone(),
+                is_foreign: !blob.urls.is_empty(),
             });
         }
         Ok(layers)

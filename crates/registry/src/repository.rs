@@ -188,12 +188,24 @@ impl RemoteRepository {
             request.authorize(authorization.expose());
         }
         let response = self.send_with_retries(&request)?;
-        // Only the registry itself may say where the password goes.
-        let is_challenge = response.status() == StatusCode::UNAUTHORIZED && !response.is_foreign();
+        let is_challenge = response.status() == StatusCode::UNAUTHORIZED;
         let challenge = LoginChallenge::find(response.headers()).filter(|_| is_challenge);
         let Some(challenge) = challenge else {
             return Ok(response);
         };
+        // Only the registry itself may say where the password goes. One that a vanity host redirects
+        // to gets an anonymous token.
+        if let Some(url) = response.foreign_url() {
+            let Some(name) = repository_in(url.path()) else {
+                return Ok(response);
+            };
+            let Some(answer) = challenge.answer(&self.http, url, name, None)? else {
+                return Ok(response);
+            };
+            request.url = url.clone();
+            request.authorize(answer.expose());
+            return self.send_with_retries(&request);
+        }
         let credentials = self.credentials.as_ref();
         let answer = challenge.answer(&self.http, &self.origin, &self.name, credentials)?;
         let Some(answer) = answer else {
@@ -224,4 +236,11 @@ impl RemoteRepository {
         let guard = self.authorization.lock();
         guard.unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// `NAME` in `/v2/NAME/manifests/TAG` or `/v2/NAME/blobs/DIGEST`.
+fn repository_in(path: &str) -> Option<&str> {
+    let (rest, _) = path.strip_prefix("/v2/")?.rsplit_once('/')?;
+    rest.strip_suffix("/manifests")
+        .or_else(|| rest.strip_suffix("/blobs"))
 }

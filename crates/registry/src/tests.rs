@@ -56,6 +56,7 @@ fn one_layer(content: &str) -> RemoteImage {
             digest: digest.clone(),
             size: content.len() as u64,
             content: digest.clone(),
+            is_foreign: false,
         }],
         digest: digest.clone(),
         manifest: digest,
@@ -284,6 +285,57 @@ fn an_expired_token_is_renewed_and_no_login_follows_a_redirect() {
     );
     assert_eq!(tokens.requests().len(), 2);
     assert!(tokens.requests()[0].starts_with("get /token?scope=repository%3aweb%3apull "));
+}
+
+#[test]
+fn a_registry_behind_a_vanity_host_gets_a_token_but_no_password() {
+    let tokens = ScriptedServer::start(&[("200 OK", r#"{"token":"anonymous"}"#)]);
+    let challenge = format!(
+        "401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"{}\"",
+        tokens.url("/token")
+    );
+    let real = ScriptedServer::start(&[(&challenge, ""), ("200 OK", "one")]);
+    let redirect = format!(
+        "307 Temporary Redirect\r\nLocation: {}",
+        real.url("/v2/acme/web/blobs/sha256:0")
+    );
+    let vanity = ScriptedServer::start(&[(&redirect, "")]);
+    let puller = Puller::new();
+    let repository = puller.open(&vanity.url(""), "web", Some("ada:hunter2"));
+    assert_eq!(downloads(&repository, &one_layer("one")), [true]);
+    assert!(real.requests()[1].contains("authorization: bearer anonymous"));
+    let request = &tokens.requests()[0];
+    assert!(
+        request.contains("scope=repository%3aacme%2fweb%3apull ")
+            && !request.contains("authorization")
+    );
+}
+
+#[test]
+fn the_scope_that_a_proxy_names_is_requested_too_but_only_for_pulling() {
+    let tokens = ScriptedServer::start(&[("200 OK", r#"{"token":"both"}"#)]);
+    let challenge = format!(
+        "401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"{}\",scope=\"repository:behind:pull,push\"",
+        tokens.url("/token")
+    );
+    let server = ScriptedServer::start(&[(&challenge, ""), ("200 OK", "one")]);
+    let puller = Puller::new();
+    let repository = puller.open(&server.url(""), "web", None);
+    assert_eq!(downloads(&repository, &one_layer("one")), [true]);
+    let scopes = "?scope=repository%3aweb%3apull&scope=repository%3abehind%3apull ";
+    assert!(tokens.requests()[0].contains(scopes));
+}
+
+#[test]
+fn a_foreign_layer_that_the_registry_lacks_is_named_as_such() {
+    let server = ScriptedServer::start(&[("404 Not Found", "")]);
+    let (puller, mut image) = (Puller::new(), one_layer("one"));
+    image.layers[0].is_foreign = true;
+    let error = puller
+        .open(&server.url(""), "web", None)
+        .layers(&image)
+        .unwrap_err();
+    assert!(error.to_string().contains("is foreign"), "{error}");
 }
 
 #[test]

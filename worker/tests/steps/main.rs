@@ -163,6 +163,7 @@ async fn all() -> Result<()> {
         registries::a_tag_is_resolved_for_each_run_and_its_settings_are_inherited,
         registries::logins_come_from_a_secret_or_the_worker_and_never_from_the_cache,
         registries::a_failed_pull_names_its_line_and_the_fix,
+        registries::a_busy_or_absent_registry_is_an_outage,
         dockerfiles::each_instruction_is_cached_until_its_inputs_change,
         dockerfiles::scripts_secrets_and_downloads_work_and_failures_name_their_line,
         dockerfiles::buildkit::each_case_is_equal_refused_or_warned_of,

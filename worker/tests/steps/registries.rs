@@ -6,8 +6,9 @@ use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Context, Result, ensure};
 use camino::Utf8PathBuf;
+use oast_http::testing::ScriptedServer;
 use oast_model::pipeline::ImagePins;
-use oast_model::task::TaskReport;
+use oast_model::task::{AttemptOutcome, TaskReport};
 use oast_registry::testing::{TestImage, TestRegistry};
 use serde_json::json;
 
@@ -265,6 +266,30 @@ pub async fn a_failed_pull_names_its_line_and_the_fix(shared: &Bench) -> Result<
             .failure()?;
         contains(&failure, &[&image, "(line 8 of the pipeline file)"])?;
         contains(&failure, &expected)?;
+    }
+    Ok(())
+}
+
+pub async fn a_busy_or_absent_registry_is_an_outage(shared: &Bench) -> Result<()> {
+    let busy = ["429 Too Many Requests", "503 Service Unavailable"]
+        .map(|status| ScriptedServer::start(&[(status, ""); 8]));
+    let absent = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+    let urls = busy.iter().map(|server| server.url(""));
+    let hosts = urls.map(|url| url.replace("http://", ""));
+    let hosts: Vec<String> = hosts.chain([absent.to_string()]).collect();
+    let entry = |host: &String| format!("host = \"{host}\"\nplain_http = true");
+    let bench = start(shared, "outages", &Vec::from_iter(hosts.iter().map(entry))).await?;
+    for host in hosts {
+        let done = bake(&bench, &format!("{host}/web"), "", "", Given::default()).await?;
+        let outcome = &done.outcome;
+        let is_outage = matches!(
+            outcome,
+            AttemptOutcome::Errored {
+                is_outage: true,
+                ..
+            }
+        );
+        ensure!(is_outage, "{outcome:?}");
     }
     Ok(())
 }
