@@ -22,6 +22,7 @@ pub mod refs;
 mod remark;
 mod report;
 mod resource_warnings;
+pub(crate) mod shared_webhook;
 
 pub use hosted::{HostedError, HostedRepositories, HostedSetup, ImportStats};
 pub use process::GitError;

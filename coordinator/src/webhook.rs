@@ -182,10 +182,7 @@ impl WebhookState {
 fn one_per_remote(all: &[RepositorySpec]) -> Vec<&RepositorySpec> {
     let mut first: Vec<&RepositorySpec> = Vec::new();
     for spec in all {
-        let is_same = |other: &&RepositorySpec| {
-            other.url == spec.url && other.team == spec.team && other.host == spec.host
-        };
-        if !first.iter().any(is_same) {
+        if !first.iter().any(|other| other.has_same_remote(spec)) {
             first.push(spec);
         }
     }

@@ -2,4 +2,5 @@
 
 mod connect;
 mod login;
+mod monorepo;
 mod story;

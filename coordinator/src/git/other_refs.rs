@@ -52,11 +52,9 @@ impl RefKind {
     /// The Repositories of a remote that get this listing. Pull requests come from the API that a
     /// Repository names, which must not decide what another one builds.
     fn receivers(self, view: &Ledger, scanned: &RepositorySpec) -> Vec<RepositoryName> {
-        let has_same_api =
-            |other: &RepositorySpec| other.team == scanned.team && other.host == scanned.host;
         let same = same_remote(view, &scanned.name).into_iter();
         same.filter(|(_, spec)| spec.url == scanned.url && self.is_watched_by(spec))
-            .filter(|(_, spec)| self == RefKind::Tags || has_same_api(spec))
+            .filter(|(_, spec)| self == RefKind::Tags || spec.has_same_remote(scanned))
             .map(|(name, _)| name)
             .collect()
     }
@@ -233,7 +231,15 @@ impl RefReader<'_> {
     }
 
     async fn pull_requests(&self, repository: &RepositorySpec) -> Result<OtherRefsScan, String> {
-        let client = self.secrets.host_client(repository);
+        // The token of a Repository that does not watch them may lack the permission.
+        let view = self.farm.view();
+        let receivers = RefKind::PullRequests.receivers(&view, repository);
+        let watcher = receivers.first().filter(|_| !repository.pull_requests);
+        let watcher = watcher.and_then(|name| view.repositories().get(name));
+        let client = self
+            .secrets
+            .host_client(watcher.map_or(repository, |it| &it.spec));
+        drop(view);
         let client = client.map_err(|error| error.to_string())?;
         let open = client.pull_requests().await;
         let open = open.map_err(|error| error.to_string())?;

@@ -79,9 +79,10 @@ pub async fn run(
                 warned = log_new_warnings(&view, clock.wall(), &warned);
                 next_warning = now + WARNING_INTERVAL;
             }
-            for repository in due_repositories(&view, &started, now) {
+            let due = due_repositories(&view, &started, now);
+            for &repository in &due {
                 if polls.len() < POLLS_MAX && busy.insert(repository.url.clone()) {
-                    started.insert(repository.name.clone(), (now, repository.clone()));
+                    note_start(&view, &mut started, repository, &due, now);
                     let repository = repository.clone();
                     let ref_reader = RefReader {
                         farm,
@@ -154,6 +155,38 @@ fn due_repositories<'a>(
         .collect();
     due.sort_by_key(|repository| started.get(&repository.name).map(|(at, _)| *at));
     due
+}
+
+/// Notes a poll for its Repository, and for the other due ones that it spares a poll. Those keep
+/// their order, so that each has its own poll in turn, which alone records its problems.
+fn note_start(
+    view: &Ledger,
+    started: &mut PollStarts,
+    polled: &RepositorySpec,
+    due: &[&RepositorySpec],
+    now: Duration,
+) {
+    let is_settled = |record: &RepositoryRecord| {
+        record.poll_error.is_none() && record.listing != BranchListing::Pending
+    };
+    let is_fine =
+        |spec: &RepositorySpec| view.repositories().get(&spec.name).is_some_and(is_settled);
+    let mut at = now;
+    for other in due
+        .iter()
+        .rev()
+        .filter(|other| other.has_same_remote(polled))
+    {
+        let last = started.get_mut(&other.name);
+        if let Some((last, _)) = last.filter(|(_, spec)| spec == *other)
+            && is_fine(polled)
+            && is_fine(other)
+        {
+            at = at.saturating_sub(Duration::from_nanos(1));
+            *last = at;
+        }
+    }
+    started.insert(polled.name.clone(), (now, polled.clone()));
 }
 
 /// Why a full scan failed.

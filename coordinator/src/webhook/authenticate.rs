@@ -14,6 +14,7 @@ use oast_ledger::state::ScopedKind;
 use oast_model::resource::RepositorySpec;
 
 use super::{WebhookReply, WebhookRoute, WebhookState, busy_reply, webhook_reply};
+use crate::git::shared_webhook::webhook_heirs;
 
 /// Largest payload that GitHub sends.
 const PAYLOAD_MAX: usize = 25 << 20;
@@ -132,7 +133,7 @@ impl WebhookState {
         if let WebhookRoute::Repository(_, name) = route {
             let key = view.key_in_url(ScopedKind::Repository, name);
             let record = view.repositories().get(key.as_str());
-            return Vec::from_iter(record.map(|record| record.spec.clone()));
+            return record.map_or_else(|| webhook_heirs(&view, name), |it| vec![it.spec.clone()]);
         }
         let claimed = headers.get(APP_HEADER);
         let claimed: Option<u32> = claimed.and_then(|value| value.to_str().ok()?.parse().ok());

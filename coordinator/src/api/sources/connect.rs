@@ -11,7 +11,6 @@ use oast_git_host::{
 };
 use oast_ledger::state::ScopedKind;
 use oast_model::feature::Feature;
-use oast_model::names::scoped;
 use oast_model::principal::AccessVerb;
 use oast_model::resource::{GitHostAddress, NO_STEP_BRANCH, RepositorySpec};
 use oast_proto::v1;
@@ -22,6 +21,7 @@ use crate::api::{ResourcesApi, status};
 use crate::git::path::{APP_WEBHOOK, webhook_prefix};
 use crate::git::poll::{self, PollFailure};
 use crate::git::refs::RefReader;
+use crate::git::shared_webhook::webhook_name;
 use crate::ledger_client::WriteError;
 use crate::secrets::SecretUpdate;
 
@@ -41,6 +41,7 @@ impl ResourcesApi {
         let record = record.filter(|record| caller.finds("repository", &key, &record.spec.team));
         let record = record.ok_or_else(|| status::not_found("repository", &request.name))?;
         let (repository, may_scan) = (record.spec.clone(), poll::may_scan_all(record));
+        let hook_name = webhook_name(&view, &repository);
         drop(view);
         caller.aim_at("repository", &repository.name, &repository.team);
         caller.may(AccessVerb::Manage, Some(&repository.team))?;
@@ -54,7 +55,7 @@ impl ResourcesApi {
             given => given,
         };
         let target = WebhookTarget {
-            url: webhook_url(base, &repository, &address)?,
+            url: webhook_url(base, &repository, &hook_name, &address)?,
             secret: self.webhook_secret(caller, &repository).await?,
         };
         let permissions = needed_permissions(&repository, &client).into_iter();
@@ -187,6 +188,7 @@ fn needed_permissions(repository: &RepositorySpec, client: &GitHostClient) -> Ve
 fn webhook_url(
     base: &str,
     repository: &RepositorySpec,
+    name: &str,
     address: &GitHostAddress,
 ) -> Result<String, Status> {
     let is_web = base.starts_with("https://") || base.starts_with("http://");
@@ -199,7 +201,6 @@ fn webhook_url(
     if repository.github_app().is_some() {
         return Ok(format!("{base}{APP_WEBHOOK}"));
     }
-    let (_, name) = scoped::split_team(repository.name.as_str());
     let (prefix, team) = (webhook_prefix(address.kind), &repository.team);
     Ok(format!("{base}{prefix}/{team}/{name}"))
 }

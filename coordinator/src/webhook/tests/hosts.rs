@@ -83,8 +83,12 @@ impl Connected {
 
     /// Connects, and returns the problems.
     async fn connect(&self) -> Vec<String> {
+        self.connect_named("web").await
+    }
+
+    async fn connect_named(&self, name: &str) -> Vec<String> {
         let request = v1::ConnectRepositoryRequest {
-            name: "web".to_owned(),
+            name: name.to_owned(),
             farm_url: format!("http://{}/", self.member.address),
             client_url: String::new(),
         };
@@ -166,6 +170,58 @@ async fn late_repeated_reordered_and_lost_deliveries_of_every_host_run_each_head
         assert_eq!(farm.commits().await, expected);
         assert_eq!(farm.host.violations(), Vec::<String>::new());
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fifty_pipelines_share_one_webhook_and_one_scan_even_without_the_first() {
+    let farm = Connected::start(HostApi::Github, false).await;
+    let delete = async |name: &str| {
+        let request = v1::DeleteResourceRequest {
+            kind: "Repository".to_owned(),
+            name: name.to_owned(),
+            ..v1::DeleteResourceRequest::default()
+        };
+        farm.cancel_runs().await;
+        farm.member
+            .resources(ADMIN)
+            .delete_resource(request)
+            .await
+            .unwrap();
+    };
+    delete("web").await;
+    for number in 0..=50 {
+        let repository = format!(
+            "apiVersion: oast/v1\nkind: Repository\nname: s{number}\nspec: {{ team: payments, url: '{}', path: s{number}.yaml, \
+             poll: 5m, pullRequests: true, webhookSecret: {{ secret: s0-git-webhook }}, \
+             host: {{ kind: github }}, credentials: {{ secret: login }} }}\n",
+            farm.host.clone_url()
+        );
+        farm.member.apply(&repository).await.unwrap();
+        if number % 2 == 0 {
+            assert_eq!(farm.connect_named(&format!("s{number}")).await, [""; 0]);
+        }
+    }
+    delete("s0").await;
+    assert_eq!(farm.connect_named("s7").await, [""; 0]);
+    let hooks = farm.host.hooks();
+    assert!(
+        matches!(&hooks[..], [only] if only.url.ends_with("/payments/s0")),
+        "{hooks:?}"
+    );
+
+    let (before, commit) = (farm.host.requests().len(), farm.commit());
+    let delivery = farm.host.delivery(&TestHostEvent::PullRequest(1));
+    assert_eq!(send(&delivery).0, 202);
+    let view = farm.view().await;
+    let runs = view
+        .runs()
+        .iter()
+        .filter(|(_, run)| run.origin.commit() == Some(&commit));
+    assert_eq!(runs.count(), 50);
+    let requests = farm.host.requests().split_off(before);
+    let listings = requests.iter().filter(|(line, _)| line.contains("/pulls"));
+    assert_eq!(listings.count(), 1, "{requests:?}");
+    assert_eq!(farm.host.violations(), [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,7 @@
 //! The test host as GitHub, and as Gitea, whose API follows it.
+//!
+//! Fields and values come from GitHub's OpenAPI description, and the limits on requests from "Rate
+//! limits for the REST API". The suite `gitea` repeats Gitea's cases against the real server.
 
 use serde_json::{Value, json};
 
@@ -185,6 +188,10 @@ fn hooks(
             }
             if is_github && id.is_none() && state.hooks.iter().any(|hook| hook.url == url) {
                 return Err(state.violation(422, request, "the hook already exists"));
+            }
+            // "Creating webhooks" in GitHub's manual allows 20 for each event of a repository.
+            if is_github && id.is_none() && state.hooks.len() >= 20 {
+                return Err(state.violation(422, request, "an event can have at most 20 hooks"));
             }
             let hook = RecordedHook {
                 id: 0,

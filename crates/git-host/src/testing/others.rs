@@ -1,4 +1,17 @@
 //! The test host as Azure DevOps, GitLab and Bitbucket Cloud.
+//!
+//! | Rules | Source |
+//! | --- | --- |
+//! | Azure DevOps: fields and values | REST API 7.1: "Statuses", "Pull Request Statuses", "Subscriptions" |
+//! | GitLab: fields and values | docs.gitlab.com/api/commits and `/api/project_webhooks` |
+//! | GitLab: no transition to the same state | jenkinsci/gitlab-plugin#885, ovh/cds#4042 |
+//! | GitLab: a fork's commit needs `ref` | python-gitlab/python-gitlab#198 |
+//! | Bitbucket: a key of 40 characters | buildbot/buildbot#7049 |
+//! | Bitbucket: lengths of name and URL | jenkinsci/bitbucket-branch-source-plugin#928 |
+//! | Bitbucket: a host name with a dot | nishio-dens/bitbucket-pullrequest-builder-plugin#174 |
+//! | Bitbucket: requests per hour | "API request limits" in Atlassian's manual |
+//!
+//! The other lengths, and GitLab's requests per minute, are cautious assumptions.
 
 use serde_json::{Value, json};
 

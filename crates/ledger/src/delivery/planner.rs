@@ -13,7 +13,7 @@ use oast_model::time::Timestamp;
 use super::limits::{HOUR, Importance, RateAccount};
 use crate::state::{
     DeliveryFailure, DeliveryOutcome, DeliveryResult, Ledger, NOTICE_BURST, OutboxDestination,
-    OutboxEntry, OutboxKey, OutboxMessage, REPEAT_AFTER, ReportedState, RolloutStanding,
+    OutboxEntry, OutboxKey, OutboxMessage, REPEAT_AFTER, ReportedState, RolloutStanding, StageKind,
 };
 
 /// Deliveries in flight.
@@ -22,6 +22,9 @@ const IN_FLIGHT_MAX: usize = 128;
 const PARALLEL_MAX: usize = 4;
 /// The period in which a rule gets at most [`NOTICE_BURST`] notifications of one topic.
 const BURST_PERIOD: Duration = Duration::from_secs(30 * 60);
+/// How long the first status of a monorepo's pipeline waits for the run to be read. Most such runs
+/// are skipped, and each pending status would double their cost.
+const READING_GRACE: Duration = Duration::from_secs(5 * 60);
 /// How long an undelivered message is kept.
 const WAITING_KEPT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// How long a delivered message is remembered.
@@ -137,7 +140,10 @@ impl DeliveryPlanner {
                     plan.has_backlog = true;
                     // The failures may be those of one commit, so each other one gets an attempt.
                     let is_untried = entry.failures == 0 && destination.repository().is_some();
-                    if now >= earliest_delivery(entry) && (is_untried || now >= record.not_before) {
+                    if now >= earliest_delivery(entry)
+                        && (is_untried || now >= record.not_before)
+                        && !may_yet_be_skipped(ledger, destination, entry, now)
+                    {
                         due.push((importance, (key, entry)));
                     }
                 }
@@ -335,6 +341,29 @@ fn shows_failure(entry: &OutboxEntry) -> bool {
         return false;
     };
     entry.failures == 0 && !matches!(ending, EndStatus::Succeeded | EndStatus::Skipped)
+}
+
+/// Whether this is a commit's first status from a pipeline that shares its remote, and is still read.
+fn may_yet_be_skipped(
+    ledger: &Ledger,
+    destination: &OutboxDestination,
+    entry: &OutboxEntry,
+    now: Timestamp,
+) -> bool {
+    let is_read = matches!(&entry.message, OutboxMessage::Run(run)
+        if run.state == ReportedState::Running && run.stage == StageKind::Source);
+    let has_siblings = || {
+        let all = ledger.repositories();
+        let own = destination.repository().and_then(|name| all.get(name));
+        own.is_some_and(|own| {
+            let mut others = all.iter().map(|(_, other)| &other.spec);
+            others.any(|other| other.url == own.spec.url && other.name != own.spec.name)
+        })
+    };
+    is_read
+        && entry.created == entry.revision
+        && now < entry.changed_at + READING_GRACE
+        && has_siblings()
 }
 
 /// The earliest time of an entry's delivery. A topic that repeats is held back, and the notices that

@@ -108,7 +108,19 @@ pub struct RepositorySpec {
     pub host_keys: Vec<String>,
 }
 
+/// What follows a Repository's name in that of the secret which `oast repository connect` creates for
+/// its webhook.
+pub const WEBHOOK_SECRET_SUFFIX: &str = "-git-webhook";
+/// Characters of a Repository's name that those secrets' names start with.
+pub const SECRET_PREFIX_MAX: usize = 50;
+
 impl RepositorySpec {
+    /// Whether both are one team's view of one repository on one Git host, so that a webhook and a
+    /// scan serve both.
+    pub fn has_same_remote(&self, other: &RepositorySpec) -> bool {
+        self.team == other.team && self.url == other.url && self.git_host() == other.git_host()
+    }
+
     /// Whether the branch patterns include this branch.
     pub fn watches(&self, branch: &str) -> bool {
         is_watched(&self.branches, branch)

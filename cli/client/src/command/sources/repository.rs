@@ -16,8 +16,8 @@ use oast_git_host::{
 use oast_model::names::{SecretName, scoped};
 use oast_model::pipeline::SecretRef;
 use oast_model::resource::{
-    self, GitHostKind, GithubAppSpec, NO_STEP_BRANCH, RepositorySpec, Resource, StatusSettings,
-    file,
+    self, GitHostKind, GithubAppSpec, NO_STEP_BRANCH, RepositorySpec, Resource, SECRET_PREFIX_MAX,
+    StatusSettings, WEBHOOK_SECRET_SUFFIX, file,
 };
 use oast_model::units::TimeSpan;
 use oast_proto::v1;
@@ -32,8 +32,6 @@ use crate::output::{OutputArgs, print_note, strip_control_sequences};
 
 /// The polling interval of a connected repository. Every host can lose a webhook.
 const SLOW_POLL: TimeSpan = TimeSpan::from_secs(5 * 60);
-/// Characters of a repository's name that its secrets' names start with.
-const SECRET_PREFIX_MAX: usize = 50;
 
 /// Connect repositories on GitHub, GitLab and other Git hosts
 #[derive(Debug, clap::Args)]
@@ -120,8 +118,13 @@ async fn connect_repository(
     let name = options.name.clone();
     let name = name.unwrap_or_else(|| default_name(&options.url));
     let fresh = new_repository(&team, &name, &options.url)?;
-    let existing = find_repository(&client, &team, &name).await?;
-    let (before, revision) = existing.unwrap_or_else(|| (fresh.clone(), 0));
+    let known = team_repositories(&client, &team).await?;
+    let mut existing = known.iter();
+    let existing = existing.find(|(spec, _)| scoped::split_team(spec.name.as_str()).1 == name);
+    let (before, revision) = match existing {
+        Some(existing) => existing.clone(),
+        None => (with_connection_of(&known, fresh.clone()), 0),
+    };
     if before.url != fresh.url {
         let message = format!(
             "repository `{name}` already exists with the URL {}",
@@ -171,6 +174,17 @@ async fn connect_repository(
     Ok(ProcessExit::Failed)
 }
 
+/// Gives a further pipeline of a connected remote that connection's login and webhook.
+fn with_connection_of(known: &[(RepositorySpec, u64)], mut new: RepositorySpec) -> RepositorySpec {
+    let mut known = known.iter().map(|(spec, _)| spec);
+    if let Some(other) = known.find(|spec| spec.url == new.url && spec.webhook_secret.is_some()) {
+        new.host.clone_from(&other.host);
+        new.credentials.clone_from(&other.credentials);
+        new.webhook_secret.clone_from(&other.webhook_secret);
+    }
+    new
+}
+
 impl ConnectOptions {
     /// Applies the flags. `has_new_login` says whether standard input has a token or key.
     fn configure(
@@ -214,7 +228,7 @@ impl ConnectOptions {
         spec.webhook_secret = Some(match (app, spec.webhook_secret.take()) {
             (Some(id), _) => secret_named(&format!("github-app-{id}-webhook"))?,
             (None, Some(existing)) => existing,
-            (None, None) => secret_named(&format!("{prefix}-git-webhook"))?,
+            (None, None) => secret_named(&format!("{prefix}{WEBHOOK_SECRET_SUFFIX}"))?,
         });
         spec.poll = spec.poll.or(Some(SLOW_POLL));
         spec.pull_requests |= self.pull_requests;
@@ -336,21 +350,19 @@ fn parse_repository_spec(document: &str) -> anyhow::Result<RepositorySpec> {
     }
 }
 
-/// The team's Repository of this name, with its revision.
-async fn find_repository(
+/// The team's Repositories, each with its revision.
+async fn team_repositories(
     client: &FarmClient,
     team: &str,
-    name: &str,
-) -> anyhow::Result<Option<(RepositorySpec, u64)>> {
+) -> anyhow::Result<Vec<(RepositorySpec, u64)>> {
     let call = client.call(|member| async move {
         let kind = "Repository".to_owned();
         let request = v1::ListResourcesRequest { kind };
         member.resources().list_resources(request).await
     });
-    let mut all = call.await?.resources.into_iter();
-    let repository = all.find(|it| it.team == team && scoped::split_team(&it.name).1 == name);
-    let parsed = repository.map(|it| Ok((parse_repository_spec(&it.document)?, it.revision)));
-    parsed.transpose()
+    let all = call.await?.resources.into_iter();
+    let parse = |it: v1::Resource| Ok((parse_repository_spec(&it.document)?, it.revision));
+    all.filter(|it| it.team == team).map(parse).collect()
 }
 
 /// `None` if the input is empty.

@@ -50,6 +50,32 @@ fn each_stage_is_posted_once() {
 }
 
 #[test]
+fn a_skipped_pipeline_of_a_monorepo_costs_one_status() {
+    let (mut world, mut courier) = farm();
+    let mut other = world
+        .ledger
+        .repositories()
+        .get("web")
+        .expect("declared")
+        .spec
+        .clone();
+    (other.name, other.path) = (name("api"), "api.yaml".to_owned());
+    world.farm(Command::ApplyResource {
+        resource: Box::new(Resource::Repository(other)),
+        expected: None,
+    });
+    let unwanted = push_to(&mut world, "a", "c1");
+    courier.wait(&mut world, MINUTE);
+    end_with(&mut world, unwanted, skipped());
+    courier.deliver(&mut world);
+    assert_eq!(courier.statuses("c1"), ["Skipped: no trigger matches"]);
+
+    push_to(&mut world, "b", "c2");
+    courier.wait(&mut world, 6 * MINUTE);
+    assert_eq!(courier.statuses("c2"), ["Reading the pipeline"]);
+}
+
+#[test]
 fn log_lines_are_stored_and_shown_only_on_request() {
     for (log_lines, shown) in [
         (false, "Failed in bake: base"),
