@@ -1,7 +1,7 @@
 //! Peer authorization: which certificate roles may call which methods on the internal port.
 //!
 //! ```text
-//! no certificate   join only
+//! no certificate   joining and resuming only
 //! worker           the worker protocol and certificate renewal
 //! member           everything: peer messages, and user calls forwarded with their tokens
 //! ```
@@ -23,8 +23,11 @@ use tonic::{Code, Status};
 use crate::ledger_client::LedgerClient;
 use crate::{status, tokens};
 
-/// The only call that needs no certificate.
-const JOIN: &str = "/oast.worker.v1.Certificates/Join";
+/// The calls with which a worker gets a certificate when it has no valid one.
+const WITHOUT_CERTIFICATE: [&str; 2] = [
+    "/oast.worker.v1.Certificates/Join",
+    "/oast.worker.v1.Certificates/Resume",
+];
 /// The services that workers call.
 const WORKERS: [&str; 3] = [
     "/oast.worker.v1.Workers/",
@@ -38,7 +41,7 @@ fn refusal_reason(path: &str, caller: Option<&CertificateName>) -> Option<(Code,
     match caller {
         Some(name) if name.role() == CertificateRole::Member => None,
         Some(_) if workers => None,
-        None if path == JOIN => None,
+        None if WITHOUT_CERTIFICATE.contains(&path) => None,
         Some(name) => Some((
             Code::PermissionDenied,
             format!(
@@ -208,7 +211,7 @@ mod tests {
                     let (package, service) = (file.package(), service.name());
                     let path = format!("/{package}.{service}/{}", method.name());
                     let wanted = match (package, service, method.name()) {
-                        ("oast.worker.v1", "Certificates", "Join") => [true, true, true],
+                        ("oast.worker.v1", "Certificates", "Join" | "Resume") => [true, true, true],
                         ("oast.worker.v1", "Certificates" | "Store" | "Workers", _) => {
                             [true, true, false]
                         }
@@ -241,6 +244,7 @@ mod tests {
             ("/oast.worker.v1.Store/Put", [true, true, false]),
             ("/oast.worker.v1.Certificates/Renew", [true, true, false]),
             ("/oast.worker.v1.Certificates/Join", [true, true, true]),
+            ("/oast.worker.v1.Certificates/Resume", [true, true, true]),
             ("/oast.worker.v1.Certificates/JoinX", [true, true, false]),
             ("/oast.v1.Operator/InitFarm", [true, false, false]),
             ("/metrics", [true, false, false]),

@@ -9,7 +9,8 @@
 //! [`PIECE_BYTES`] per [`PAUSE`], so a long history takes longer without adding load. Progress is
 //! not persisted: a new leader restarts the sweep.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime};
 
 use oast_artifacts::ArtifactStore;
 use oast_daemon::clock::SharedClock;
@@ -19,7 +20,7 @@ use oast_ledger::retention::{AuditCandidate, HistoryCandidate, RetentionSweep, o
 use oast_ledger::state::{AUDIT, Command, ROLLOUT, RUN, RolloutRecord, RunRecord};
 use oast_model::audit::AuditRecord;
 use oast_model::codec::{self, DecodeError, Packed as _};
-use oast_model::ids::RunId;
+use oast_model::ids::{RunId, TaskId};
 use oast_model::resource::RetentionPolicy;
 use oast_model::time::Timestamp;
 use oast_replication::store::state::{HistoryReader, StateError, is_tombstone};
@@ -29,7 +30,7 @@ use tracing::{info, warn};
 use crate::ledger_client::{FarmView, LedgerClient};
 use crate::state_machine::ArchivedRecord;
 
-/// How long the evidence of failed instances is kept.
+/// How long the evidence of failed instances and the logs of repairs are kept.
 const EVIDENCE_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 pub mod artifacts;
 
@@ -59,6 +60,8 @@ struct SweepPosition {
     term: u64,
     sweep: RetentionSweep,
     next: u64,
+    /// The tasks of the rollouts without a run that the sweep has met. Their logs stay.
+    manual_tasks: BTreeSet<TaskId>,
 }
 
 /// A piece of the history cannot be used.
@@ -122,6 +125,7 @@ impl HistoryPruner {
                 term,
                 sweep: RetentionSweep::begin(&view, &self.policy),
                 next: 1,
+                manual_tasks: BTreeSet::new(),
             });
             rest = match self.prune_piece(&view, here).await {
                 Ok(true) => PAUSE,
@@ -130,6 +134,9 @@ impl HistoryPruner {
                     if is_folder || sweeps.is_multiple_of(SWEEPS_PER_LISTING) {
                         self.prune_evidence().await;
                         self.remove_command_logs().await;
+                        let mut kept = std::mem::take(&mut here.manual_tasks);
+                        kept.extend(view.tasks().iter().map(|(id, _)| *id));
+                        self.remove_repair_logs(kept).await;
                     }
                     sweeps += 1;
                     now = None;
@@ -164,6 +171,7 @@ impl HistoryPruner {
         if next == first {
             return Ok(false);
         }
+        at.manual_tasks.extend(&candidates.manual_tasks);
         self.trim_audit(&candidates.noted).await;
         let mut left = &candidates.ended[..];
         while !left.is_empty() {
@@ -241,6 +249,21 @@ impl HistoryPruner {
         }
     }
 
+    /// Removes the old logs of batches without a run, except those of the `kept` tasks.
+    async fn remove_repair_logs(&self, kept: BTreeSet<TaskId>) {
+        let store = self.store.clone();
+        let before = self.clock.wall().as_millis().saturating_sub(EVIDENCE_MS);
+        let before = SystemTime::UNIX_EPOCH + Duration::from_millis(before);
+        let is_kept = move |task: &str| task.parse().ok().is_none_or(|id| kept.contains(&id));
+        let removing = move || store.prune_runless_logs(before, is_kept);
+        let gate = self.farm.store();
+        match gate.run(&self.tasks, "remove-logs", removing).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => warn!(error = %error_chain(&error), "Failed to remove logs."),
+            Err(error) => warn!(%error, "Logs were not removed."),
+        }
+    }
+
     /// Removes the logs of pruned runs.
     async fn remove_logs(&self, runs: Vec<RunId>) {
         let store = self.store.clone();
@@ -263,6 +286,7 @@ impl HistoryPruner {
 struct HistoryPage {
     ended: Vec<HistoryCandidate>,
     noted: Vec<AuditCandidate>,
+    manual_tasks: Vec<TaskId>,
 }
 
 /// Reads the history from `first` on, and returns the next record number.
@@ -294,7 +318,10 @@ impl HistoryPage {
                 (run.team, run.ended_at)
             }
             ROLLOUT => {
-                let RolloutRecord { rollout, .. } = RolloutRecord::unpack(&archived.bytes)?;
+                let RolloutRecord { rollout, tasks } = RolloutRecord::unpack(&archived.bytes)?;
+                if rollout.run.is_none() {
+                    self.manual_tasks.extend(tasks.iter().map(|task| task.id));
+                }
                 (rollout.team, rollout.ended_at)
             }
             AUDIT => {

@@ -20,6 +20,7 @@ use oast_tls::{
 };
 use tonic::Code;
 
+mod expiry;
 mod internal_port;
 
 /// No pipeline: a worker finds that out, so that a run ends after one task and needs no network.

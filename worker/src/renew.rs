@@ -9,8 +9,8 @@ use oast_daemon::telemetry::error_chain;
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::certificates_client::CertificatesClient;
 use oast_tls::{
-    Certificate, CertificateProblem, CertificateRenewer, MemberAddress, MemberDialer, RenewError,
-    SignedChain,
+    Certificate, CertificateProblem, CertificateRenewer, LoadedCertificates, MemberAddress,
+    MemberDialer, RenewError, SignedChain,
 };
 use tonic::transport::{Channel, Endpoint};
 
@@ -25,6 +25,12 @@ pub struct RemoteRenewer {
     addresses: MemberAddresses,
     dialer: MemberDialer,
     clock: SharedClock,
+}
+
+/// What a member is asked to sign.
+enum SigningRequest {
+    Renew(wire::RenewRequest),
+    Resume(wire::ResumeRequest),
 }
 
 impl RemoteRenewer {
@@ -42,7 +48,10 @@ impl RemoteRenewer {
     }
 
     /// Tries the members in turn, starting with a random one.
-    async fn request_from_any(self, request: Vec<u8>) -> Result<Vec<Certificate>, RenewError> {
+    async fn request_from_any(
+        self,
+        request: SigningRequest,
+    ) -> Result<Vec<Certificate>, RenewError> {
         let mut last = "no member is configured".to_owned();
         let first = self.addresses.first_turn();
         for place in 0..self.addresses.all().len() {
@@ -64,14 +73,15 @@ impl RemoteRenewer {
     async fn request_from_member(
         &self,
         address: MemberAddress,
-        request: &[u8],
+        request: &SigningRequest,
     ) -> Result<Vec<Certificate>, String> {
         let channel = connect_to_member(address, &self.dialer).await;
         let channel = channel.map_err(|unreachable| unreachable.to_string())?;
-        let wire_request = wire::RenewRequest {
-            request: request.to_vec().into(),
+        let mut client = CertificatesClient::new(channel);
+        let answer = match request {
+            SigningRequest::Renew(request) => client.renew(request.clone()).await,
+            SigningRequest::Resume(request) => client.resume(request.clone()).await,
         };
-        let answer = CertificatesClient::new(channel).renew(wire_request).await;
         let answer = answer.map_err(|status| match self.dialer.refusal() {
             Some(refused) => refused.problem.to_string(),
             None => status.message().to_owned(),
@@ -82,7 +92,23 @@ impl RemoteRenewer {
 
 impl CertificateRenewer for RemoteRenewer {
     fn renew(&self, request: Vec<u8>) -> SignedChain {
+        let request = SigningRequest::Renew(wire::RenewRequest {
+            request: request.into(),
+        });
         Box::pin(self.clone().request_from_any(request))
+    }
+
+    fn resume(&self, expired: &LoadedCertificates) -> Option<SignedChain> {
+        // No member accepts the expired certificate in a handshake.
+        let anonymous = RemoteRenewer {
+            dialer: MemberDialer::trusting(expired.roots(), self.clock.clone()).ok()?,
+            ..self.clone()
+        };
+        let chain = expired.chain().iter().map(|one| one.der().to_vec().into());
+        let request = SigningRequest::Resume(wire::ResumeRequest {
+            chain: chain.collect(),
+        });
+        Some(Box::pin(anonymous.request_from_any(request)))
     }
 }
 

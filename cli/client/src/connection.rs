@@ -46,6 +46,8 @@ pub enum ClientError {
 #[derive(Clone, Debug, Default)]
 pub struct TlsTrust {
     authorities: Vec<Certificate>,
+    /// The member's certificate may have expired.
+    is_for_renewal: bool,
 }
 
 impl TlsTrust {
@@ -57,7 +59,16 @@ impl TlsTrust {
         }
         Ok(TlsTrust {
             authorities: bundle.chain,
+            is_for_renewal: false,
         })
+    }
+
+    /// See [`MemberDialer::for_renewal`].
+    pub(crate) fn for_renewal(root: &Certificate) -> TlsTrust {
+        TlsTrust {
+            authorities: vec![root.clone()],
+            is_for_renewal: true,
+        }
     }
 
     /// Creates a channel that connects on first use.
@@ -86,10 +97,10 @@ impl TlsTrust {
             return Ok(endpoint.connect_lazy());
         }
         let clock = SystemClock::shared();
-        let dialer = if self.authorities.is_empty() {
-            MemberDialer::system(clock)
-        } else {
-            MemberDialer::trusting(&self.authorities, clock)
+        let dialer = match &self.authorities[..] {
+            [] => MemberDialer::system(clock),
+            [root] if self.is_for_renewal => MemberDialer::for_renewal(root, clock),
+            roots => MemberDialer::trusting(roots, clock),
         };
         let dialer = dialer.map_err(ClientError::Trust)?;
         Ok(endpoint.connect_with_connector_lazy(dialer.connector()))

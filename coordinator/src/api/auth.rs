@@ -28,8 +28,9 @@ use super::{ApiCore, forward, status};
 use crate::ledger_client::{LedgerRead, ReadConsistency};
 pub(crate) use crate::tokens::hash_token;
 
-/// The calls that need no token, because they issue one.
-const OPEN: [&str; 5] = [
+/// The calls that need no token, because they issue one or carry the root's signature.
+const OPEN: [&str; 6] = [
+    "/oast.v1.Operator/RenewIssuer",
     "/oast.v1.Operator/InitFarm",
     "/oast.v1.Operator/RecoverAdmin",
     "/oast.v1.SignIn/BeginSignIn",

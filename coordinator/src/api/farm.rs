@@ -13,3 +13,4 @@ pub(super) mod operator;
 mod store;
 mod store_check;
 mod store_migration;
+mod upkeep;

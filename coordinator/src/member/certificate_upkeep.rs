@@ -22,7 +22,10 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// The longest pause between handovers. It grows, because all members may have the same problem.
 const HANDOVER_PAUSE_MAX: Duration = Duration::from_secs(3_600);
 
-/// Starts both tasks. They end only at shutdown.
+/// How often the log repeats that a certificate ends.
+const REMINDER: Duration = Duration::from_secs(86_400);
+
+/// Starts the tasks. They end only at shutdown.
 pub fn spawn(farm: &LedgerClient, identity: &TlsIdentity, life: Duration, tasks: &TaskRegistry) {
     let renewer = MemberRenewer {
         issuer: OwnIssuer {
@@ -36,6 +39,21 @@ pub fn spawn(farm: &LedgerClient, identity: &TlsIdentity, life: Duration, tasks:
     tasks.spawn("certificates", TaskPolicy::SERVICE, renewing);
     let watching = hand_over_while_invalid(farm.clone(), identity.clone(), tasks.cancelled());
     tasks.spawn("certificate-handover", TaskPolicy::SERVICE, watching);
+    let reminding = remind_of_ends(identity.clone());
+    tasks.spawn("certificate-reminder", TaskPolicy::BACKGROUND, reminding);
+}
+
+async fn remind_of_ends(identity: TlsIdentity) {
+    loop {
+        for end in identity.current().near_ends(identity.clock().wall()) {
+            warn!(
+                problem = end.problem,
+                fix = end.fix,
+                "A certificate must be replaced."
+            );
+        }
+        identity.clock().sleep(REMINDER).await;
+    }
 }
 
 /// Whether the other members would reject a certificate that is dated by a clock with this error.

@@ -27,6 +27,8 @@ use crate::tokens::hash_token;
 
 /// Maximum length of a join token or request id.
 const TEXT_MAX: usize = 512;
+/// A worker's certificate and its issuer's.
+const CHAIN_MAX: usize = 2;
 
 /// The service, on every member with TLS.
 #[derive(Clone, Debug)]
@@ -44,6 +46,25 @@ impl CertificateService {
             identity,
             life,
         }
+    }
+
+    fn check_not_removed(&self, worker: &str) -> Result<(), Status> {
+        match self.farm.view().why_removed(worker) {
+            Some(why) => Err(status::with_reason(Code::PermissionDenied, "REMOVED", why)),
+            None => Ok(()),
+        }
+    }
+
+    fn renewal(
+        &self,
+        worker: &str,
+        key: PublicKey,
+    ) -> Result<Response<wire::RenewResponse>, Status> {
+        let chain = self.sign(worker, key)?;
+        info!(worker_id = worker, "Renewed a worker's certificate.");
+        Ok(Response::new(wire::RenewResponse {
+            chain: chain.into_iter().map(Into::into).collect(),
+        }))
     }
 
     /// Issues a worker's certificate and returns the chain: that certificate, then the issuer's.
@@ -175,17 +196,24 @@ impl Certificates for CertificateService {
             let message = "only a worker can renew its certificate; to join a new worker, create a token with `oast operator worker-token create`";
             return Err(status::unauthenticated(message));
         };
-        if let Some(why) = self.farm.view().why_removed(certificate_name.name()) {
-            return Err(status::with_reason(Code::PermissionDenied, "REMOVED", why));
-        }
+        self.check_not_removed(certificate_name.name())?;
         let key = key_of(&request.into_inner().request)?;
-        let chain = self.sign(certificate_name.name(), key)?;
-        info!(
-            worker_id = certificate_name.name(),
-            "Renewed a worker's certificate."
-        );
-        Ok(Response::new(wire::RenewResponse {
-            chain: chain.into_iter().map(Into::into).collect(),
-        }))
+        self.renewal(certificate_name.name(), key)
+    }
+
+    async fn resume(
+        &self,
+        request: tonic::Request<wire::ResumeRequest>,
+    ) -> Result<Response<wire::RenewResponse>, Status> {
+        let chain = request.into_inner().chain.into_iter().take(CHAIN_MAX);
+        let chain = chain.filter_map(|der| Certificate::read(&der.to_vec().into()).ok());
+        let Some((name, key)) = self.identity.resumable_worker(&Vec::from_iter(chain)) else {
+            let message = "this certificate cannot be resumed; join the worker again with a token from `oast operator worker-token create`";
+            return Err(status::unauthenticated(message));
+        };
+        // A member that was cut off by the same expiry may not know of a removal yet.
+        self.farm.read().await?;
+        self.check_not_removed(name.name())?;
+        self.renewal(name.name(), key)
     }
 }

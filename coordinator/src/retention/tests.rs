@@ -45,7 +45,7 @@ async fn artifacts_stay_as_long_as_a_record_names_them() {
     let collector = ArtifactCollector::new(member.farm.clone(), store.clone(), tasks, month);
     collector.collect().await.unwrap();
     assert!(store.has(tree) && store.has(other), "both are young");
-    let long_ago = std::time::SystemTime::now() - 2 * month;
+    let long_ago = SystemTime::now() - 2 * month;
     for folder in ["manifests", "chunks"] {
         age(store.root().join(folder).as_std_path(), long_ago);
     }
@@ -64,7 +64,7 @@ async fn artifacts_stay_as_long_as_a_record_names_them() {
     );
 }
 
-fn age(folder: &std::path::Path, time: std::time::SystemTime) {
+fn age(folder: &std::path::Path, time: SystemTime) {
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         match path.is_dir() {
@@ -108,6 +108,7 @@ async fn expired_runs_are_pruned_and_the_newest_is_kept() {
             term: 1,
             sweep: RetentionSweep::begin(&view, &policy),
             next: 1,
+            manual_tasks: BTreeSet::new(),
         };
         while keeper.prune_piece(&view, &mut at).await.unwrap() {}
         assert_eq!(at.next, 5, "all four records were looked at");

@@ -22,6 +22,7 @@ use oast_types::digest::Digest;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify;
 
+mod runless;
 mod uploader;
 
 pub use uploader::LogCourier;

@@ -13,10 +13,10 @@ use tokio_rustls::server::TlsStream;
 use tracing::{debug, warn};
 
 use super::certificate::Certificate;
-use super::identity::{TlsIdentity, to_unix_time};
+use super::identity::TlsIdentity;
 use super::name::CertificateName;
 use super::problem::CertificateProblem;
-use super::verify::capture_problem;
+use super::verify::{capture_problem, to_unix_time};
 use oast_daemon::clock::with_timeout;
 use oast_daemon::metrics::{CounterFamily, Metric};
 

@@ -236,16 +236,25 @@ impl CertificateAuthority {
     ) -> Result<CertificateAuthority, IssueError> {
         let name = CertificateName::new(self.name.farm(), CertificateRole::Issuer, member)?;
         let key = PrivateKey::generate()?;
-        let (from, until) = self.validity_period(now, life)?;
-        let mut params = certificate_params(&name, from, until)?;
+        let public = PublicKey::read(&key.public()?).map_err(IssueError::ReadBack)?;
+        let certificate = self.sign_issuer(&name, &public, self.validity_period(now, life)?)?;
+        CertificateAuthority::open(certificate, key)
+    }
+
+    pub(crate) fn sign_issuer(
+        &self,
+        name: &CertificateName,
+        key: &PublicKey,
+        (from, until): (Timestamp, Timestamp),
+    ) -> Result<Certificate, IssueError> {
+        let mut params = certificate_params(name, from, until)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        let public = PublicKey::read(&key.public()?).map_err(IssueError::ReadBack)?;
-        CertificateAuthority::open(self.sign(&params, &public)?, key)
+        self.sign(&params, key)
     }
 
     /// The validity period of a certificate that is signed now.
-    fn validity_period(
+    pub(crate) fn validity_period(
         &self,
         now: Timestamp,
         life: Duration,
@@ -258,8 +267,10 @@ impl CertificateAuthority {
                 until: last,
                 way_out: if now < first {
                     "check this machine's clock"
+                } else if self.name.role() == CertificateRole::Issuer {
+                    "renew it with `oast operator pki renew`"
                 } else {
-                    "create a new one with `oast operator pki issue member`"
+                    "rotate it, as docs/runbooks/certificate-ends.md describes"
                 },
             });
         }

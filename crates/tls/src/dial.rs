@@ -120,6 +120,25 @@ impl MemberDialer {
     /// # Errors
     /// [`DialError`].
     pub fn trusting(roots: &[Certificate], clock: SharedClock) -> Result<MemberDialer, DialError> {
+        MemberDialer::with_roots(roots, ExternalTrust::Roots, clock)
+    }
+
+    /// A dialer for renewing a member whose certificate may have expired. It trusts `root`, and the
+    /// host's CAs for a member with a certificate of its own. Send no secret through it.
+    ///
+    /// # Errors
+    /// [`DialError`].
+    pub fn for_renewal(root: &Certificate, clock: SharedClock) -> Result<MemberDialer, DialError> {
+        let mut roots = system_roots().unwrap_or_default();
+        roots.push(root.clone());
+        MemberDialer::with_roots(&roots, ExternalTrust::RootsDespiteExpiry, clock)
+    }
+
+    fn with_roots(
+        roots: &[Certificate],
+        trust: fn(Arc<WebPkiServerVerifier>) -> ExternalTrust,
+        clock: SharedClock,
+    ) -> Result<MemberDialer, DialError> {
         if roots.is_empty() {
             return Err(DialError::NoRoots);
         }
@@ -128,7 +147,7 @@ impl MemberDialer {
         let inner = WebPkiServerVerifier::builder_with_provider(store.into(), provider).build();
         let inner =
             inner.map_err(|err| DialError::Setup(rustls::Error::General(err.to_string())))?;
-        MemberDialer::without_client_certificate(ExternalTrust::Roots(inner), clock)
+        MemberDialer::without_client_certificate(trust(inner), clock)
     }
 
     /// A dialer without a client certificate that trusts the host's CA bundle.

@@ -15,6 +15,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use oast_daemon::clock::SharedClock;
@@ -33,7 +34,7 @@ use super::certificate::Certificate;
 use super::key::{KeyError, PrivateKey};
 use super::name::{CertificateName, CertificateRole};
 use super::pem::{FileError, PemBundle};
-use super::verify::{CallerVerifier, MemberVerifier};
+use super::verify::{CallerVerifier, MemberVerifier, to_unix_time};
 
 /// File of the roots.
 pub const CA_FILE: &str = "ca.pem";
@@ -43,6 +44,10 @@ pub const IDENTITY_FILE: &str = "identity.pem";
 pub const ISSUER_FILE: &str = "issuer.pem";
 /// File with the key and chain for the API port.
 pub const PEOPLE_FILE: &str = "people.pem";
+/// How long before its end a root or an issuer is announced.
+pub const AUTHORITY_NOTICE: Duration = Duration::from_secs(90 * 86_400);
+/// The same for the API port's certificate. Those of a public CA last only 90 days.
+pub const PEOPLE_NOTICE: Duration = Duration::from_secs(14 * 86_400);
 
 const HTTP_2: &[u8] = b"h2";
 const HTTP_1: &[u8] = b"http/1.1";
@@ -148,7 +153,53 @@ impl fmt::Debug for LoadedCertificates {
     }
 }
 
+/// A certificate that nothing renews, and that ends soon or has ended.
+#[derive(Debug)]
+pub struct NearEnd {
+    /// Which one, and when.
+    pub problem: String,
+    /// What to do.
+    pub fix: &'static str,
+}
+
 impl LoadedCertificates {
+    /// The certificates that an operator must replace soon.
+    #[must_use]
+    pub fn near_ends(&self, now: Timestamp) -> Vec<NearEnd> {
+        const RUNBOOK: &str = "see docs/runbooks/certificate-ends.md";
+        const RENEW: &str = "run `oast operator pki renew` next to the `pki` folder";
+        let root = self.roots.iter().map(Certificate::not_after).max();
+        let issuer = self
+            .issuer
+            .as_ref()
+            .map(|own| own.certificate().not_after());
+        let people = self.people_certificate.as_ref().map(Certificate::not_after);
+        let ends = [
+            ("root certificate", root, AUTHORITY_NOTICE, RUNBOOK),
+            // One that ends with the root cannot be extended.
+            (
+                "issuer",
+                issuer.filter(|_| issuer != root),
+                AUTHORITY_NOTICE,
+                RENEW,
+            ),
+            ("API certificate", people, PEOPLE_NOTICE, RUNBOOK),
+        ];
+        let near = ends.into_iter().filter_map(|(name, end, notice, fix)| {
+            let end = end.filter(|end| *end <= now + notice)?;
+            let verb = if end <= now { "ended" } else { "ends" };
+            let problem = format!("the {name} {verb} at {end}");
+            Some(NearEnd { problem, fix })
+        });
+        near.collect()
+    }
+
+    /// Our certificate, and its issuer's if one signed it.
+    #[must_use]
+    pub fn chain(&self) -> &[Certificate] {
+        &self.chain
+    }
+
     /// This process's identity.
     #[must_use]
     pub fn name(&self) -> &CertificateName {
@@ -272,6 +323,11 @@ impl TlsIdentity {
         };
         bundle.replace(&path)?;
         self.reload()
+    }
+
+    /// The key of our certificate, from its file.
+    pub(crate) fn read_key(&self) -> Result<PrivateKey, TlsIdentityError> {
+        read_pair(&self.folder().join(IDENTITY_FILE)).map(|(key, _)| key)
     }
 
     /// Validates a new key and chain before they replace the working ones.
@@ -592,16 +648,11 @@ fn signing_root<'a>(chain: &[Certificate], roots: &'a [Certificate]) -> Option<&
     roots.iter().find(|root| top.names_as_issuer(root))
 }
 
-fn chain_to_der(chain: &[Certificate]) -> Vec<CertificateDer<'static>> {
+pub(crate) fn chain_to_der(chain: &[Certificate]) -> Vec<CertificateDer<'static>> {
     chain
         .iter()
         .map(|certificate| certificate.der().clone())
         .collect()
-}
-
-/// Converts a timestamp to webpki's time type.
-pub(crate) fn to_unix_time(at: Timestamp) -> UnixTime {
-    UnixTime::since_unix_epoch(std::time::Duration::from_millis(at.as_millis()))
 }
 
 /// The injected clock for rustls.

@@ -10,6 +10,7 @@
 //! problem      connection failures              a metric label and a message
 //! accept, dial the two ends of a handshake
 //! renewal      renews at two thirds of the lifetime, reloads when files change
+//! extension    outlasting the issuers' end      extend, resume
 //! signed_data  messages that others signed      PKCS #7
 //! ```
 //!
@@ -31,6 +32,7 @@ mod authority;
 mod certificate;
 mod der;
 mod dial;
+mod extension;
 mod files;
 mod identity;
 mod key;
@@ -55,10 +57,11 @@ pub use dial::{
     ConnectionRefusal, DialConnector, DialError, DialedStream, MemberDialer, TlsConnection,
     find_tls_refusal,
 };
+pub use extension::{ExtensionError, is_resumable};
 pub use files::{CertificateFiles, CertificateLifetime};
 pub use identity::{
-    CA_FILE, IDENTITY_FILE, ISSUER_FILE, IdentityOptions, LoadedCertificates, PEOPLE_FILE,
-    TlsIdentity, TlsIdentityError,
+    AUTHORITY_NOTICE, CA_FILE, IDENTITY_FILE, ISSUER_FILE, IdentityOptions, LoadedCertificates,
+    NearEnd, PEOPLE_FILE, PEOPLE_NOTICE, TlsIdentity, TlsIdentityError,
 };
 pub use key::{KeyError, PrivateKey, PublicKey};
 pub use name::{BadName, CertificateName, CertificateRole};

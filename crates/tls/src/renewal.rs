@@ -11,7 +11,8 @@ use tracing::{error, info, warn};
 
 use super::authority::{CertificateOrder, IssueError, LEAF_LIFE};
 use super::certificate::Certificate;
-use super::identity::{TlsIdentity, TlsIdentityError};
+use super::extension::is_resumable;
+use super::identity::{LoadedCertificates, TlsIdentity, TlsIdentityError};
 use super::key::{KeyError, PrivateKey};
 use super::request::{self, RequestError};
 use oast_daemon::metrics::{CounterFamily, Metric};
@@ -59,6 +60,12 @@ pub trait CertificateRenewer: Send + Sync + 'static {
     /// Signs a request (PKCS#10) for the same identity. May wait for other processes.
     fn renew(&self, request: Vec<u8>) -> SignedChain;
 
+    /// Gets a new certificate for the key of one that [ended with its issuer](is_resumable), if that
+    /// takes another way than [`CertificateRenewer::renew`].
+    fn resume(&self, _expired: &LoadedCertificates) -> Option<SignedChain> {
+        None
+    }
+
     /// When to renew a certificate. It is asked again every few seconds.
     fn due_at(&self, certificate: &Certificate, _now: Timestamp) -> Timestamp {
         certificate.renew_at()
@@ -82,6 +89,25 @@ impl OwnIssuer {
             identity,
             life: LEAF_LIFE,
         }
+    }
+
+    /// Renews the certificate at once if it has expired.
+    ///
+    /// # Errors
+    /// [`RenewError`].
+    pub fn renew_if_expired(&self) -> Result<(), RenewError> {
+        let current = self.identity.current();
+        if self.identity.clock().wall() <= current.certificate().not_after() {
+            return Ok(());
+        }
+        let key = PrivateKey::generate()?;
+        let signed = self.sign(&request::create_signing_request(
+            &key,
+            current.name().name(),
+        )?)?;
+        self.identity
+            .install(key, signed)
+            .map_err(RenewError::Install)
     }
 
     fn sign(&self, request: &[u8]) -> Result<Vec<Certificate>, RenewError> {
@@ -219,9 +245,18 @@ async fn renew_certificate(
     identity: &TlsIdentity,
     renewer: &impl CertificateRenewer,
 ) -> Result<(), RenewError> {
+    let current = identity.current();
+    if is_resumable(current.chain(), identity.clock().wall())
+        && let Some(resumed) = renewer.resume(&current)
+    {
+        let key = identity.read_key().map_err(RenewError::Install)?;
+        return identity
+            .install(key, resumed.await?)
+            .map_err(RenewError::Install);
+    }
     // Use a new key each time, so that a leaked key is useless after renewal.
     let key = PrivateKey::generate()?;
-    let request = request::create_signing_request(&key, identity.current().name().name())?;
+    let request = request::create_signing_request(&key, current.name().name())?;
     let signed = renewer.renew(request).await?;
     identity.install(key, signed).map_err(RenewError::Install)
 }

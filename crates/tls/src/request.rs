@@ -57,17 +57,28 @@ pub fn verify_signing_request(request: &[u8]) -> Result<PublicKey, RequestError>
     if request.len() > REQUEST_MAX {
         return Err(RequestError::TooLong);
     }
-    let mut outer = DerReader::new(request);
+    let mut body = DerReader::new(request)
+        .inside(der::SEQUENCE)?
+        .inside(der::SEQUENCE)?;
+    body.value(der::INTEGER)?;
+    body.value(der::SEQUENCE)?;
+    let key = PublicKey::read(body.value_with_header(der::SEQUENCE)?)?;
+    check_signature(request, &key).map(|()| key)
+}
+
+/// Whether `key` signed a certificate, which has the same envelope as a request.
+pub(crate) fn is_signed_with(certificate: &[u8], key: &PublicKey) -> bool {
+    check_signature(certificate, key).is_ok()
+}
+
+fn check_signature(envelope: &[u8], key: &PublicKey) -> Result<(), RequestError> {
+    let mut outer = DerReader::new(envelope);
     let mut parts = outer.inside(der::SEQUENCE)?;
     outer.expect_end()?;
     let signed = parts.value_with_header(der::SEQUENCE)?;
     let algorithm = parts.value(der::SEQUENCE)?;
     let signature = parts.bits()?;
     parts.expect_end()?;
-    let mut body = DerReader::new(signed).inside(der::SEQUENCE)?;
-    body.value(der::INTEGER)?;
-    body.value(der::SEQUENCE)?;
-    let key = PublicKey::read(body.value_with_header(der::SEQUENCE)?)?;
     let algorithms = ring::default_provider().signature_verification_algorithms;
     let verifier = algorithms.all.iter().find(|algorithms| {
         algorithms.public_key_alg_id().as_ref() == key.algorithm_id()
@@ -77,7 +88,7 @@ pub fn verify_signing_request(request: &[u8]) -> Result<PublicKey, RequestError>
     });
     let verifier = verifier.ok_or(RequestError::Malformed)?;
     let checked = verifier.verify_signature(key.bits(), signed, signature);
-    checked.map(|()| key).map_err(|_| RequestError::Signature)
+    checked.map_err(|_| RequestError::Signature)
 }
 
 #[cfg(test)]

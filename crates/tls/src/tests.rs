@@ -602,7 +602,7 @@ fn an_issuer_signs_nothing_that_outlives_it_and_nothing_after_its_end() {
     let late = issuer.certificate().not_after();
     let error = issuer.issue(&order(late)).expect_err("over");
     assert!(
-        error.to_string().contains("oast operator pki issue member"),
+        error.to_string().contains("oast operator pki renew"),
         "{error}"
     );
 }

@@ -7,6 +7,7 @@
 use std::cell::RefCell;
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use oast_types::time::Timestamp;
 use rustls::client::WebPkiServerVerifier;
@@ -39,6 +40,11 @@ pub(crate) async fn capture_problem<T>(
 fn record_problem(problem: CertificateProblem) {
     // Outside `capture_problem`, the message is discarded.
     let _ = NOTE.try_with(|note| note.replace(Some(problem)));
+}
+
+/// Converts a timestamp to webpki's time type.
+pub(crate) fn to_unix_time(at: Timestamp) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_millis(at.as_millis()))
 }
 
 fn to_timestamp(now: UnixTime) -> Timestamp {
@@ -247,6 +253,8 @@ pub(crate) struct ExternalVerifier {
 pub(crate) enum ExternalTrust {
     /// These roots.
     Roots(Arc<WebPkiServerVerifier>),
+    /// These roots, even if the server's certificate has expired.
+    RootsDespiteExpiry(Arc<WebPkiServerVerifier>),
     /// One of the presented roots, identified by its key hash.
     Pin(String),
 }
@@ -263,6 +271,12 @@ impl ExternalVerifier {
             ExternalTrust::Roots(inner) => inner
                 .verify_server_cert(end, intermediates, server_name, &[], now)
                 .map(drop),
+            ExternalTrust::RootsDespiteExpiry(inner) => {
+                let last = Certificate::read(end).map(|end| to_unix_time(end.not_after()));
+                let at = last.map_or(now, |last| last.min(now));
+                let verified = inner.verify_server_cert(end, intermediates, server_name, &[], at);
+                verified.map(drop)
+            }
             ExternalTrust::Pin(pin) => {
                 let mut roots = rustls::RootCertStore::empty();
                 for der in intermediates {

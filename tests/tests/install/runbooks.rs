@@ -32,7 +32,7 @@ fn await_reload(hosts: &Hosts, member: &str) -> Result<()> {
 
 /// Renews an issuer, rotates the root and joins the worker again. Needs the members m1 to m3.
 pub(super) fn renew_certificates(hosts: &Hosts) -> Result<()> {
-    let [renew, trust_both, reissue, remove_old, rejoin] = scripts::<5>(CERTIFICATES)?;
+    let [extend, renew, trust_both, reissue, remove_old, rejoin] = scripts::<6>(CERTIFICATES)?;
     let settings = "cd /etc/oast/member; sha256sum coordinator.toml peer.token";
     hosts.on(
         "m1",
@@ -40,6 +40,8 @@ pub(super) fn renew_certificates(hosts: &Hosts) -> Result<()> {
     )?;
     let before = hosts.on("m1", settings)?;
 
+    let extended = hosts.on("op", &extend).context("renew the issuers")?;
+    ensure!(extended.contains("m3.example"), "{extended}");
     let output = hosts.on("op", &renew).context("renew an issuer")?;
     let copy = renew.lines().find(|line| line.starts_with("scp "));
     let copy = copy.context("the runbook copies the files")?;

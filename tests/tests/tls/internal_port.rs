@@ -20,6 +20,8 @@ fn expected(service: &str, method: &str) -> Result<&'static str> {
     Ok(match (service, method) {
         // The request itself must carry a join token.
         ("oast.worker.v1.Certificates", "Join") => "yyy",
+        // The request itself must carry a worker's certificate.
+        ("oast.worker.v1.Certificates", "Resume") => "---",
         // Members sign their own renewals.
         ("oast.worker.v1.Certificates", "Renew") => "-y-",
         ("oast.worker.v1.Store", "Look" | "Note")
@@ -46,7 +48,8 @@ fn expected(service: &str, method: &str) -> Result<&'static str> {
         )
         | ("oast.peer.v1.LogGrowth", "WatchLogGrowth") => "-d-",
         ("oast.v1.Operator", "InitFarm" | "RecoverAdmin") => "-dd",
-        ("oast.v1.SignIn", "BeginSignIn" | "FinishSignIn") => "-dy",
+        ("oast.v1.SignIn", "BeginSignIn" | "FinishSignIn")
+        | ("oast.v1.Operator", "RenewIssuer") => "-dy",
         // Members forward these with the user's token. The coordinator's table covers the roles.
         _ if service.starts_with("oast.v1.") => "-d-",
         _ => bail!("{service}/{method} has no row"),

@@ -37,7 +37,21 @@ impl Operator for OperatorApi {
         request: tonic::Request<v1::WhoAmIRequest>,
     ) -> Result<Response<v1::Identity>, Status> {
         let caller = request_caller(&request)?;
-        Ok(Response::new(self.identity(&caller.principal)))
+        Ok(Response::new(v1::Identity {
+            upkeep: self.upkeep_warnings(&caller),
+            ..self.identity(&caller.principal)
+        }))
+    }
+
+    async fn renew_issuer(
+        &self,
+        request: tonic::Request<v1::RenewIssuerRequest>,
+    ) -> Result<Response<v1::RenewIssuerResponse>, Status> {
+        let (api, offered) = (self.clone(), request.into_inner().certificate);
+        let extending = move || api.extend_issuer(&offered);
+        self.blocking("renew-issuer", extending)
+            .await?
+            .map(Response::new)
     }
 
     async fn get_keys(
@@ -765,6 +779,7 @@ impl OperatorApi {
             PrincipalKind::Farm => "farm",
         };
         v1::Identity {
+            upkeep: Vec::new(),
             name: principal.name.clone(),
             role: role.to_owned(),
             team: principal

@@ -1160,6 +1160,14 @@ async fn operator(table: &mut Table) {
         operator.init_farm,
         init()
     );
+    let renew = v1::RenewIssuerRequest::default;
+    row!(
+        table,
+        "Operator.RenewIssuer",
+        "yyyyyyy",
+        operator.renew_issuer,
+        renew()
+    );
     let recover = v1::RecoverAdminRequest::default;
     row!(
         table,

@@ -49,6 +49,12 @@ pub(crate) async fn load_section(
         };
         items.push(fleet_item(visitor, fleet, active, &roll_back));
     }
+    items.extend(
+        api.operator
+            .upkeep_warnings(&visitor.caller)
+            .iter()
+            .map(upkeep_item),
+    );
     items.extend(delivery_items(api, visitor).await?);
     let failures = failed_branches(pipelines);
     for (pipeline, branch) in failures.iter().take(FAILURES_MAX) {
@@ -73,6 +79,15 @@ pub(crate) async fn load_section(
             @if more > 0 { p.quiet { (more) " more failed: " code { "oast pipeline list" } } }
         }
     })
+}
+
+fn upkeep_item(warning: &v1::UpkeepWarning) -> Markup {
+    html! {
+        li.wait {
+            div.title { b { "Farm " (warning.subject) } }
+            p.quiet { (warning.problem) "; " (warning.fix) }
+        }
+    }
 }
 
 /// The visitor's resources whose statuses or notifications are not delivered.

@@ -1,6 +1,7 @@
 //! `oast operator pki`: manages the farm's CA offline, on the operator's machine.
 
 pub mod members;
+mod renew;
 
 use std::path::{Path, PathBuf};
 
@@ -14,6 +15,7 @@ use oast_tls::{
 use serde_json::{Map, Value};
 
 use self::members::MembersArgs;
+use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::output::{OutputArgs, format_facts, print_note};
 
@@ -40,6 +42,12 @@ pub enum PkiCommand {
     /// Issue certificates
     #[command(subcommand)]
     Issue(IssueCommand),
+    /// Extend every member's issuer to the end of the CA, even after it has expired
+    Renew {
+        /// CA directory; without `pki`, the one of `oast operator install`
+        #[arg(long, value_name = "DIR", default_value = "pki")]
+        dir: PathBuf,
+    },
     /// Describe the certificates in a file
     Show {
         /// PEM file
@@ -82,9 +90,14 @@ pub enum IssueCommand {
     },
 }
 
-/// Creates a CA, issues a certificate or shows certificates.
-pub fn run(command: &PkiCommand, output: OutputArgs) -> anyhow::Result<ProcessExit> {
+/// Creates a CA, or issues, renews or shows certificates.
+pub async fn run(
+    command: &PkiCommand,
+    connect: &ConnectArgs,
+    output: OutputArgs,
+) -> anyhow::Result<ProcessExit> {
     match command {
+        PkiCommand::Renew { dir } => renew::run(dir, connect, output).await,
         PkiCommand::Init { dir, name, store } => create_ca(dir, name, store.as_deref(), output),
         PkiCommand::Issue(IssueCommand::Member {
             name,
@@ -154,6 +167,18 @@ fn create_ca(
     Ok(ProcessExit::Ok)
 }
 
+fn read_authority(dir: &Path) -> anyhow::Result<CertificateAuthority> {
+    let path = dir.join(AUTHORITY_FILE);
+    if !path.exists() {
+        let message = format!("there is no CA in {}", dir.display());
+        let hint = "create one with `oast operator pki init`, or pass its directory with --dir";
+        return Err(CliError::new(ProcessExit::NotFound, message)
+            .hint(hint)
+            .into());
+    }
+    Ok(CertificateAuthority::from_bundle(&PemBundle::read(&path)?)?)
+}
+
 fn issue_certificate(
     dir: &Path,
     name: &str,
@@ -163,15 +188,7 @@ fn issue_certificate(
     replace: bool,
     output: OutputArgs,
 ) -> anyhow::Result<ProcessExit> {
-    let path = dir.join(AUTHORITY_FILE);
-    if !path.exists() {
-        let message = format!("there is no CA in {}", dir.display());
-        let hint = "create one with `oast operator pki init`, or pass its directory with --dir";
-        return Err(CliError::new(ProcessExit::NotFound, message)
-            .hint(hint)
-            .into());
-    }
-    let root = CertificateAuthority::from_bundle(&PemBundle::read(&path)?)?;
+    let root = read_authority(dir)?;
     let files = CertificateFiles::member(&root, name, hosts, lives)?;
     if replace {
         files.replace(out)?;

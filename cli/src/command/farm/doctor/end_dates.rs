@@ -5,22 +5,21 @@ use std::time::Duration;
 
 use oast_model::time::Timestamp;
 use oast_sandbox::preflight::{PreflightFinding, PreflightOutcome};
-use oast_tls::{CA_FILE, ISSUER_FILE, PEOPLE_FILE, PemBundle};
+use oast_tls::{AUTHORITY_NOTICE, CA_FILE, ISSUER_FILE, PEOPLE_FILE, PEOPLE_NOTICE, PemBundle};
 
 use super::new_finding;
 
-const DAY: Duration = Duration::from_secs(86_400);
 const FIX: &str = "see docs/runbooks/certificate-ends.md";
-/// Each file with its name and the days of notice. A public CA's certificates last only 90 days.
-const FILES: [(&str, &str, u32); 3] = [
-    (ISSUER_FILE, "issuer", 90),
-    (CA_FILE, "root certificate", 90),
-    (PEOPLE_FILE, "API certificate", 14),
+/// Each file with its name and notice.
+const FILES: [(&str, &str, Duration); 3] = [
+    (ISSUER_FILE, "issuer", AUTHORITY_NOTICE),
+    (CA_FILE, "root certificate", AUTHORITY_NOTICE),
+    (PEOPLE_FILE, "API certificate", PEOPLE_NOTICE),
 ];
 
 /// One finding for each of these files that the directory has.
 pub(super) fn of_member(dir: &Path, now: Timestamp) -> Vec<PreflightFinding> {
-    let check = |(file, name, notice): (&str, &str, u32)| {
+    let check = |(file, name, notice): (&str, &str, Duration)| {
         let path = dir.join(file);
         let bundle = match PemBundle::read(&path) {
             Ok(bundle) => bundle,
@@ -46,7 +45,7 @@ pub(super) fn of_member(dir: &Path, now: Timestamp) -> Vec<PreflightFinding> {
         }?;
         let (outcome, detail) = match end {
             _ if end <= now => (PreflightOutcome::Failed, format!("ended at {end}")),
-            _ if end <= now + DAY * notice => (PreflightOutcome::Limited, format!("ends at {end}")),
+            _ if end <= now + notice => (PreflightOutcome::Limited, format!("ends at {end}")),
             _ => (PreflightOutcome::Passed, format!("valid until {end}")),
         };
         let fix = (outcome != PreflightOutcome::Passed).then_some(FIX);
@@ -60,6 +59,8 @@ mod tests {
     use oast_tls::{CertificateAuthority, CertificateFiles, CertificateLifetime, ROOT_LIFE};
 
     use super::*;
+
+    const DAY: Duration = Duration::from_secs(86_400);
 
     /// The outcomes for the issuer and the root, this many days after they were made.
     fn outcomes(issuer_days: Option<u32>, days: u32) -> Vec<PreflightOutcome> {

@@ -121,6 +121,7 @@ async fn check_worker_host(
     // Its pipelines may use other bases.
     findings.push(check_archive(&config.bake, PreflightOutcome::Limited).await);
     findings.push(super::boot::of_worker(config, &findings));
+    findings.extend(super::mirrors::of_worker(config));
     findings.push(check_directory("worker folder", data, 0));
     findings.extend(service_ids(data));
     let tls = config.tls.as_ref().map(|tls| tls.dir.as_std_path());
