@@ -30,6 +30,7 @@ use oast_model::export::ExportTarget;
 use oast_model::time::Timestamp;
 use oast_outbox::otlp::TraceCollector;
 use oast_sandbox::isolate;
+use oast_tls::{IDENTITY_FILE, PemBundle, is_resumable};
 use oast_worker::bake::app::GuestDaemon;
 use oast_worker::join::JoinOptions;
 use oast_worker::{OpenAzure, WorkerConfig, WorkerError};
@@ -192,6 +193,11 @@ fn join_options(flags: &DaemonArgs, config: &WorkerConfig) -> anyhow::Result<Opt
         if let Err(err) = JoinOptions::check_owner(&folder, &ca_hash, &config.name) {
             print_note(format!("warning: --join is ignored: {err}"));
         }
+        return Ok(None);
+    }
+    // Its token is spent, and it gets a new certificate without one.
+    let own = PemBundle::read(&folder.join(IDENTITY_FILE));
+    if own.is_ok_and(|own| is_resumable(&own.chain, SystemClock.wall())) {
         return Ok(None);
     }
     // Read the token only now, because the file of a used token may have been deleted.

@@ -351,6 +351,7 @@ impl Farm {
             region: None,
             azure: None,
             local: None,
+            domains: Vec::new(),
         })
     }
 
@@ -612,7 +613,7 @@ async fn an_instance_reaches_only_permitted_targets_and_an_app_needs_its_init(
     });
     let permit = AddressPermits {
         connect: vec![targets[0].parse().map_err(anyhow::Error::msg)?],
-        listen: Vec::new(),
+        ..AddressPermits::default()
     };
     let layers = folder.join("layers");
     fs::create_dir_all(layers.join("daemon/usr/lib/oast"))?;

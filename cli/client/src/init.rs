@@ -27,6 +27,7 @@ use editor::{PIPELINE_SCHEMA, RESOURCE_SCHEMA, SCHEMA_IGNORE_FILE};
 use oast_daemon::exit::ProcessExit;
 use oast_model::names::{PipelineName, TeamName};
 use oast_model::pipeline::PIPELINE_PATH;
+use oast_model::resource::parse_domain;
 use oast_packer::map::BuildRecipe;
 use oast_platform::paths::{canonicalize, with_slashes};
 use project::ProjectKind;
@@ -58,6 +59,9 @@ pub struct Args {
     /// The address of the fleet's load balancer
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8081")]
     listen: SocketAddr,
+    /// Serve the fleet at this domain over HTTPS, instead of at an address
+    #[arg(long, value_name = "NAME", value_parser = parse_domain, conflicts_with_all = ["listen", "from_packer"])]
+    domain: Option<String>,
     /// Bake this Packer template (a file or directory)
     #[arg(long, value_name = "TEMPLATE")]
     from_packer: Option<PathBuf>,
@@ -141,6 +145,7 @@ fn draft_files(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
             .base
             .unwrap_or_else(|| project::default_release(&files)),
         listen: args.listen,
+        domain: args.domain.as_deref(),
     };
     let own_path = format!("{prefix}{PIPELINE_PATH}");
     let below_top = (!prefix.is_empty()).then(|| {
@@ -200,12 +205,24 @@ fn draft_files(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
     }
     let farm_url = ConnectArgs::default().first_url();
     advice.push(next_steps(&target, farm_url.as_deref(), &run_arguments));
-    let serves = |_| {
-        format!(
-            "The service will then be available at http://{}/.",
-            args.listen
-        )
+    if ConnectArgs::default().has_ca() {
+        advice.push(
+            "That address has the farm's own CA. Name its ca.pem in Git's `http.sslCAInfo`, or push to \
+             the farm's public address."
+                .to_owned(),
+        );
+    }
+    let url = match &args.domain {
+        Some(domain) => format!("https://{domain}/"),
+        None => format!("http://{}/", args.listen),
     };
+    let serves = |_| format!("The service will then be available at {url}.");
+    if let (Some(domain), None) = (&args.domain, recipe.port) {
+        advice.push(format!(
+            "Note: no port was found, so the fleet has no domain. Add `domains: [{domain}]` and \
+             `serve` to {FARM_PATH}."
+        ));
+    }
     advice.extend(recipe.port.map(serves));
     Ok(InitDraft {
         pipeline: documents::pipeline_yaml(&target, &recipe),

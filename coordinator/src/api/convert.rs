@@ -376,6 +376,7 @@ pub(super) fn fleet_to_proto(
             .listen
             .map(|at| at.to_string())
             .unwrap_or_default(),
+        domains: fleet.spec.domains.clone(),
         seq: fleet.changed.as_u64(),
         generation: fleet.generation,
         total: fleet.total(),

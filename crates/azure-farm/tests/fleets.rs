@@ -284,6 +284,7 @@ impl Bench {
             tags: [("team".to_owned(), "shop".to_owned())].into(),
             region: Some(REGION.to_owned()),
             local: None,
+            domains: Vec::new(),
             azure: Some(AzureInstances {
                 adopt: false,
                 options: Default::default(),

@@ -39,7 +39,9 @@ use oast_model::bake::AzureDisk;
 use serde::{Deserialize, Serialize};
 
 pub use allocation::{BLOCK_BYTES, BlockRanges};
-pub use index::{LayerEntry, LayerIndex, LayerIndexError, LayerNode, Xattr, read_index};
+pub use index::{
+    LayerEntry, LayerIndex, LayerIndexError, LayerNode, Xattr, parse_index, read_index,
+};
 pub use key::LayerKey;
 pub use links::LinkedFiles;
 pub use pack::{PackError, PackOptions, pack, scan_directory};

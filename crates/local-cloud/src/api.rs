@@ -323,12 +323,16 @@ impl LocalCloud for CloudApi {
         let spec = spec.map_err(|err| status::error_to_status(err.into()))?;
         let findings = self.cloud.examine(&spec).into_iter();
         let to_wire = |SetObstacle { problem, fix }| wire::Obstacle { problem, fix };
+        let domains = self.cloud.examine_domains(&spec, &*self.clock).await;
         let address = self.cloud.address_obstacle(spec).await;
         let address = address.map_err(status::error_to_status)?;
         Ok(Response::new(wire::ExamineSetResponse {
             obstacles: findings.map(to_wire).collect(),
             daemon_obstacle: self.cloud.daemon_obstacle().map(to_wire),
             address_obstacle: address.map(to_wire),
+            domain_warnings: domains.warnings.into_iter().map(to_wire).collect(),
+            domain_outages: domains.outages.into_iter().map(to_wire).collect(),
+            knows_domains: true,
         }))
     }
 

@@ -5,10 +5,11 @@
 
 use std::fmt;
 use std::fs;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use oast_artifacts::{ArtifactStore, LocalSpace, StoreBackend, StoreError};
+use oast_daemon::telemetry::error_chain;
 
 /// The file in which a migration leaves the container's URL.
 const MOVED_TO: &str = "moved-to";
@@ -28,11 +29,13 @@ pub enum FarmArtifactsError {
     Store(#[from] StoreError),
 }
 
-/// A read-only handle to the farm's store.
+/// A read-only handle to the farm's store. A folder is opened when it is first needed, because it
+/// may be mounted late.
 pub struct FarmArtifacts {
-    store: ArtifactStore,
-    local: LocalSpace,
-    open_account: OpenAccount,
+    store: Mutex<Option<ArtifactStore>>,
+    folder: Utf8PathBuf,
+    /// The read cache for an account, and the way to open one.
+    accounts: Option<(LocalSpace, OpenAccount)>,
 }
 
 impl fmt::Debug for FarmArtifacts {
@@ -41,11 +44,22 @@ impl fmt::Debug for FarmArtifacts {
     }
 }
 
+/// A store that never moves.
+impl From<ArtifactStore> for FarmArtifacts {
+    fn from(store: ArtifactStore) -> FarmArtifacts {
+        FarmArtifacts {
+            store: Mutex::new(Some(store)),
+            folder: Utf8PathBuf::new(),
+            accounts: None,
+        }
+    }
+}
+
 impl FarmArtifacts {
-    /// Opens the account if there is one, with its read cache in `local`, and else the folder.
+    /// Uses the account if there is one, with its read cache in `local`, and else the folder.
     ///
     /// # Errors
-    /// The URL is invalid, or the folder is missing. An account is not contacted.
+    /// The URL is invalid. Neither the account nor the folder is contacted.
     pub fn open(
         url: Option<&str>,
         folder: &Utf8Path,
@@ -53,39 +67,46 @@ impl FarmArtifacts {
         open_account: OpenAccount,
     ) -> Result<FarmArtifacts, FarmArtifactsError> {
         let local = LocalSpace::new(local);
-        let store = match url {
-            Some(url) => {
-                let backend = open_account(url).map_err(FarmArtifactsError::Account)?;
-                ArtifactStore::on_backend(backend, &local)?.read_only()
-            }
-            None => ArtifactStore::open_read_only(folder)?,
-        };
+        let mut store = None;
+        if let Some(url) = url {
+            let backend = open_account(url).map_err(FarmArtifactsError::Account)?;
+            store = Some(ArtifactStore::on_backend(backend, &local)?.read_only());
+        }
         Ok(FarmArtifacts {
-            store,
-            local,
-            open_account,
+            store: Mutex::new(store),
+            folder: folder.to_owned(),
+            accounts: Some((local, open_account)),
         })
     }
 
-    /// The handle. Its clones follow a migration too.
-    #[must_use]
-    pub fn store(&self) -> &ArtifactStore {
-        &self.store
-    }
-
-    /// Switches to the account that the folder has moved to, if it has. Blocks.
+    /// The store, where it is now. Blocks.
     ///
     /// # Errors
-    /// That account cannot be opened.
-    pub fn follow(&self) -> Result<(), FarmArtifactsError> {
-        let backend = self.store.backend();
+    /// The folder is missing.
+    pub fn store(&self) -> Result<ArtifactStore, FarmArtifactsError> {
+        let mut opened = self.store.lock().unwrap_or_else(PoisonError::into_inner);
+        let store = match &*opened {
+            Some(store) => store,
+            None => opened.insert(ArtifactStore::open_read_only(&self.folder)?),
+        };
+        if let Err(err) = self.follow(store) {
+            tracing::warn!(error = %error_chain(&err), "The store has moved; still reading from the \
+                old directory.");
+        }
+        Ok(store.clone())
+    }
+
+    /// Switches to the account that the folder has moved to, if it has.
+    fn follow(&self, store: &ArtifactStore) -> Result<(), FarmArtifactsError> {
+        let backend = store.backend();
         let notice = backend.folder().map(|folder| folder.join(MOVED_TO));
-        let Some(url) = notice.and_then(|notice| fs::read_to_string(notice).ok()) else {
+        let url = notice.and_then(|notice| fs::read_to_string(notice).ok());
+        let (Some(url), Some((local, open_account))) = (url, &self.accounts) else {
             return Ok(());
         };
-        let backend = (self.open_account)(url.trim()).map_err(FarmArtifactsError::Account)?;
+        let backend = open_account(url.trim()).map_err(FarmArtifactsError::Account)?;
         let url = backend.location();
-        self.store.replace_backend(backend, &self.local)?;
+        store.replace_backend(backend, local)?;
         tracing::warn!(
             url,
             "The store has moved; set `store` before the old directory is removed."
@@ -112,11 +133,9 @@ mod tests {
         let blob = member.put_bytes(b"a layer").unwrap().blob;
         let open: OpenAccount = Box::new(move |_| Ok(Arc::clone(&account)));
         let farm = FarmArtifacts::open(None, &folder, root.join("local"), open).unwrap();
-        let store = farm.store().clone();
-        farm.follow().unwrap();
-        assert!(!store.has(blob));
+        assert!(!farm.store().unwrap().has(blob));
         fs::write(folder.join(MOVED_TO), "http://localhost/oast\n").unwrap();
-        farm.follow().unwrap();
+        let store = farm.store().unwrap();
         assert_eq!(store.read_blob(blob, 100).unwrap(), b"a layer");
     }
 }

@@ -18,12 +18,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use oast_daemon::clock::SharedClock;
+use oast_daemon::clock::{Clock, SharedClock};
 use oast_daemon::task::TaskRegistry;
 use oast_http::permit::AddressPermits;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::caddy::examine::{DomainFindings, domain_obstacles, examine_domains};
+use super::caddy::{CaddyConfig, CaddyState, DomainRoutes, spawn_caddy_task};
 use super::driver::{DriverReport, InstanceKey};
 use super::examine::{self, SetObstacle};
 use super::guest::GuestCredentials;
@@ -35,6 +37,7 @@ use super::store::{CloudStore, CloudStoreError, SpentIds};
 use super::view::{LocalInstanceView, SetView};
 
 mod balance;
+mod domains;
 mod instance;
 mod set;
 
@@ -44,6 +47,17 @@ use set::CloudSet;
 
 /// The capacity of the owner's queue of calls and events. Callers wait when it is full.
 const QUEUE: usize = 256;
+
+/// What the operator decides for all sets.
+#[derive(Debug)]
+pub struct OperatorSettings {
+    /// The addresses that sets may use.
+    pub permits: AddressPermits,
+    /// What each instance may write, in bytes.
+    pub instance_disk: Option<u64>,
+    /// The Caddy that serves domains.
+    pub caddy: Option<CaddyConfig>,
+}
 
 /// Why a call was not accepted.
 #[derive(Debug, thiserror::Error)]
@@ -179,6 +193,7 @@ pub struct CloudHandle {
     events: mpsc::Sender<CloudEvent>,
     runtime: Arc<dyn InstanceRuntime>,
     permits: Arc<AddressPermits>,
+    caddy: Option<watch::Receiver<CaddyState>>,
 }
 
 impl std::fmt::Debug for CloudEvent {
@@ -278,7 +293,23 @@ impl CloudHandle {
     #[must_use]
     pub fn examine(&self, spec: &LocalSetSpec) -> Vec<SetObstacle> {
         let memory_problem = self.runtime.memory_problem();
-        examine::set_obstacles(&self.permits, spec, memory_problem.as_deref())
+        let mut found = examine::set_obstacles(&self.permits, spec, memory_problem.as_deref());
+        found.extend(domain_obstacles(self.caddy_state().as_ref(), &spec.domains));
+        found
+    }
+
+    /// Why a set's domains do not answer as it declares them.
+    pub async fn examine_domains(&self, spec: &LocalSetSpec, clock: &dyn Clock) -> DomainFindings {
+        let Some(caddy) = self.caddy_state() else {
+            return DomainFindings::default();
+        };
+        let set = self.set(&spec.name).await.ok();
+        let current = set.as_ref().map(|set| set.spec.domains.as_slice());
+        examine_domains(&caddy, &spec.domains, current, clock).await
+    }
+
+    fn caddy_state(&self) -> Option<CaddyState> {
+        self.caddy.as_ref().map(|state| state.borrow().clone())
     }
 
     /// Why no image with the guest daemon can run in this cloud.
@@ -323,6 +354,7 @@ struct CloudContext {
     store: CloudStore,
     runtime: Arc<dyn InstanceRuntime>,
     permits: Arc<AddressPermits>,
+    instance_disk: Option<u64>,
     clock: SharedClock,
     tasks: TaskRegistry,
     stop: CancellationToken,
@@ -361,6 +393,7 @@ pub struct LocalCloud {
     shared: CloudContext,
     sets: BTreeMap<String, CloudSet>,
     balancers: LoadBalancers,
+    routes: watch::Sender<DomainRoutes>,
     spent: SpentIds,
     events: mpsc::Receiver<CloudEvent>,
     reports: mpsc::Receiver<(InstanceKey, DriverReport)>,
@@ -377,7 +410,7 @@ impl LocalCloud {
     pub async fn start(
         store: CloudStore,
         runtime: Arc<dyn InstanceRuntime>,
-        permits: AddressPermits,
+        settings: OperatorSettings,
         clock: SharedClock,
         tasks: TaskRegistry,
     ) -> Result<(CloudHandle, LocalCloud), CloudError> {
@@ -385,9 +418,10 @@ impl LocalCloud {
         let (reports_to, reports) = mpsc::channel(QUEUE);
         let (verdicts_to, verdicts) = mpsc::channel(QUEUE);
         let (drains_to, drains) = mpsc::channel(QUEUE);
-        let permits = Arc::new(permits);
+        let permits = Arc::new(settings.permits);
         let shared = CloudContext {
             permits: Arc::clone(&permits),
+            instance_disk: settings.instance_disk,
             store,
             runtime: Arc::clone(&runtime),
             clock,
@@ -412,6 +446,7 @@ impl LocalCloud {
             ),
             shared,
             sets: BTreeMap::new(),
+            routes: watch::Sender::default(),
             spent: loaded.spent,
             events,
             reports,
@@ -434,8 +469,12 @@ impl LocalCloud {
             set.publish();
         }
         cloud.sweep_deleted_sets().await?;
+        cloud.publish_routes();
+        let (routes, shared) = (cloud.routes.subscribe(), &cloud.shared);
+        let follow = |config| spawn_caddy_task(config, routes, shared.clock.clone(), &shared.tasks);
         Ok((
             CloudHandle {
+                caddy: settings.caddy.map(follow),
                 events: events_to,
                 runtime,
                 permits,
@@ -466,6 +505,7 @@ impl LocalCloud {
                     retry_listen = self.shared.clock.sleep(balance::RETRY);
                 }
             }
+            self.publish_routes();
         }
         // Drivers stop their instances on the same token, and the task registry waits for them.
         self.shared.stop.cancel();
@@ -480,7 +520,12 @@ impl LocalCloud {
                 spec,
                 answer,
             } => {
-                let _ = answer.send(self.put_set(&operation_id, &if_match, *spec).await);
+                let name = spec.name.clone();
+                let mut result = self.put_set(&operation_id, &if_match, *spec).await;
+                if result.is_ok() {
+                    result = self.release_domains(&name).await.and(result);
+                }
+                let _ = answer.send(result);
             }
             CloudEvent::DeleteSet {
                 operation_id,
@@ -541,6 +586,7 @@ impl LocalCloud {
                 address: slot.as_ref().map(|slot| slot.address),
                 operations: RecentOperations::default(),
                 deleting: false,
+                recent_images: Vec::new(),
                 spec,
             };
             record.operations.accept(operation_id);
@@ -572,6 +618,7 @@ impl LocalCloud {
         let is_forbidden = |address| !self.shared.permits.allows_listener(address);
         if spec.listen.is_some_and(is_forbidden) {
             spec.listen = set.record.spec.listen;
+            spec.domains.retain(|_| spec.listen.is_some());
         }
         set.keep_instance_specs(&self.shared).await?;
         let must_move = set.must_move(&spec);
@@ -664,6 +711,7 @@ impl LocalCloud {
                             call.set
                         )));
                     }
+                    CloudSet::note_image(&mut set.record, &self.shared, &image).await?;
                     let number = self.spent.allocate_number();
                     let spent = self.spent.clone();
                     self.shared.save(move |s| s.save_spent(&spent)).await?;
@@ -715,6 +763,7 @@ impl LocalCloud {
                 spec,
             } => {
                 image.validate()?;
+                CloudSet::note_image(&mut set.record, &self.shared, &image).await?;
                 record.spec = spec;
                 record.guest = identity.map(GuestCredentials::issue);
                 record.reimage(image, &caller);

@@ -2,7 +2,8 @@
 //!
 //! The driver is level-triggered: it converges on the newest [`InstanceGoal`], so a goal that
 //! changes while a boot is being prepared costs at most one boot. It repairs nothing: an instance
-//! that exits is reported and stays stopped until the farm requests a restart or a reimage.
+//! that exits is reported and stays stopped until the farm requests a restart or a reimage. Only the
+//! first boot after the cloud's own start is retried, because the farm may be down as well.
 //!
 //! ```text
 //!            new boot          prepared, old one stopped        main process ended
@@ -21,6 +22,10 @@ use oast_daemon::clock::SharedClock;
 use super::backend::PoolBackend;
 use super::runtime::{BootError, BootMode, BootOptions, BootSpec, InstanceRuntime, RunningBoot};
 use super::spec::InstanceImage;
+
+/// The first pause before a restored instance is tried again. It doubles up to [`RETRY_MAX`].
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(30);
 
 /// The desired state of an instance.
 #[derive(Clone, Debug)]
@@ -83,6 +88,8 @@ pub struct InstanceKey {
 pub struct InstanceDriver {
     /// The instance's identity.
     pub identity: InstanceKey,
+    /// The image that it had when the cloud started, until a boot succeeds.
+    pub restored: Option<InstanceImage>,
     /// Runs boots.
     pub runtime: Arc<dyn InstanceRuntime>,
     /// The instance's backend in the balancer.
@@ -101,7 +108,8 @@ impl InstanceDriver {
     /// Runs until the instance is deleted or `stop`.
     pub async fn run(mut self) {
         let mut running: Option<Box<dyn RunningBoot>> = None;
-        let mut at = 0;
+        let (mut at, mut pause) = (0, RETRY_MIN);
+        let mut retry_at = None;
         loop {
             let goal = self.goals.borrow_and_update().clone();
             if goal.deleting {
@@ -113,10 +121,18 @@ impl InstanceDriver {
                 return;
             }
             if goal.boot != at {
-                at = goal.boot;
+                (at, retry_at) = (goal.boot, None);
                 match self.boot(&goal, &mut running).await {
-                    Ok(report) => self.report(report).await,
+                    Ok(report) => {
+                        self.restored = None;
+                        self.report(report).await;
+                    }
                     Err(err) => {
+                        let is_restored = self.restored.as_ref() == Some(&goal.image);
+                        if is_restored && !matches!(err, BootError::Refused(_)) {
+                            retry_at = Some(self.clock.monotonic() + pause);
+                            pause = RETRY_MAX.min(pause * 2);
+                        }
                         // Stop the old boot too, because a failed instance must not serve.
                         self.halt(running.take()).await;
                         self.report(DriverReport::Failed {
@@ -139,6 +155,7 @@ impl InstanceDriver {
                         return;
                     }
                 }
+                () = self.clock.sleep_until(retry_at.unwrap_or_default()), if retry_at.is_some() => at = 0,
                 reason = wait_for_boot_end(running.as_mut()) => {
                     self.halt(running.take()).await;
                     self.report(DriverReport::Stopped { boot: at, reason }).await;

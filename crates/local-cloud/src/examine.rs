@@ -120,6 +120,7 @@ mod tests {
         let permits = AddressPermits {
             connect: vec!["127.0.0.1:6432".parse().unwrap()],
             listen: vec!["192.0.2.4".parse().unwrap()],
+            ..AddressPermits::default()
         };
         let mut spec = LocalSetSpec::new("a", "till", "192.0.2.4:80".parse().ok(), 3000);
         spec.connect.insert(5432, "127.0.0.1:6432".to_owned());

@@ -26,15 +26,16 @@ use futures_util::future::BoxFuture;
 use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_daemon::telemetry::error_chain;
+use oast_http::EgressPolicy;
 use oast_sandbox::netns::NamespaceDialer;
+use oast_sandbox::proxy::{EgressHandle, EgressProxy};
 use oast_sandbox::{
-    Cgroup, IdMap, OverlayMount, Sandbox, SandboxLauncher, SandboxOutput, SandboxRoot, SandboxSpec,
-    cgroup,
+    Cgroup, IdMap, OverlayMount, Sandbox, SandboxLauncher, SandboxNetwork, SandboxOutput,
+    SandboxRoot, SandboxSpec, cgroup,
 };
 use tokio_util::sync::DropGuard;
 
 use super::BootPolicy;
-use super::agents;
 use super::backend::Dial;
 use super::examine::{self, SetObstacle};
 use super::guest;
@@ -45,7 +46,11 @@ use super::spec::InstanceImage;
 use super::units::{self, ImageTree};
 
 mod console;
+mod disk;
+mod files;
 mod outbound;
+
+use disk::DiskLimit;
 
 /// Arguments for an image's init, as on a kernel command line. A namespace has no link that
 /// networkd could bring up, so waiting for one would block units that need the network. Nor has it
@@ -54,6 +59,8 @@ const INIT_ARGUMENTS: [&str; 2] = [
     "systemd.mask=systemd-networkd-wait-online.service",
     "systemd.mask=systemd-remount-fs.service",
 ];
+/// Without a link, it fails every lookup that reaches it, instead of asking the instance's resolver.
+const WITHOUT_RESOLVED: &str = "systemd.mask=systemd-resolved.service";
 
 /// The grace period for an orderly shutdown before the instance is killed, in addition to the stop
 /// timeouts of its services.
@@ -377,10 +384,15 @@ impl ReadySandbox {
             OverlayMount::prepare(upper.as_std_path(), self.lowers.clone(), self.host.idmap)
                 .map_err(|fault| BootError::system("create the instance's root", fault))?;
         let hostname = instance_hostname(&self.spec.set, &self.spec.id);
-        write_instance_files(&overlay, &hostname, self.host.idmap)
-            .map_err(|err| BootError::system("write the instance's host name", err))?;
-        hold_agents(&overlay, &self.tree, self.host.idmap)
-            .map_err(|err| BootError::system("prevent Azure's agents from starting", err))?;
+        let options = &self.spec.options;
+        files::write_instance_files(
+            &overlay.upper,
+            &hostname,
+            options,
+            &self.tree,
+            self.host.idmap,
+        )
+        .map_err(|err| BootError::system("write the instance's own files", err))?;
         let root = SandboxRoot::Overlay(overlay);
         let mut spec = match mode {
             BootMode::Init => {
@@ -396,6 +408,9 @@ impl ReadySandbox {
                         .map_err(|err| BootError::system(format!("prepare {state}"), err))?;
                 }
                 spec.command.extend(INIT_ARGUMENTS.map(str::to_owned));
+                if options.permits.is_some() {
+                    spec.command.push(WITHOUT_RESOLVED.to_owned());
+                }
                 spec
             }
             BootMode::Units => {
@@ -404,6 +419,9 @@ impl ReadySandbox {
                 spec
             }
         };
+        if options.permits.is_some() {
+            spec.network = SandboxNetwork::Redirected;
+        }
         let [high, low] = u16::try_from(self.spec.number % 0xfffe + 1)
             .unwrap_or(1)
             .to_be_bytes();
@@ -422,6 +440,17 @@ impl ReadySandbox {
             .spawn(spec, SandboxOutput::Pipes)
             .await
             .map_err(|err| failed("start the instance", &err))?;
+        let egress = sandbox
+            .listener
+            .take()
+            .zip(self.spec.options.permits.clone());
+        let egress = egress.map(|(sockets, permits)| {
+            let (tasks, clock) = (self.host.tasks.clone(), self.host.clock.clone());
+            let proxy = EgressProxy::new(EgressPolicy::default(), tasks, clock);
+            proxy.restricted_to(permits).serve_sandbox(sockets)
+        });
+        let egress = egress.transpose();
+        let egress = egress.map_err(|err| failed("serve the instance's connections", &err))?;
         let console = self.folder.with_file_name("console.log");
         let tail = console::capture_console(&self.host.tasks, &mut sandbox, console);
         let namespace = sandbox.namespace.take();
@@ -436,8 +465,15 @@ impl ReadySandbox {
             .map_err(|err| failed("enter the instance's network", &err))?;
         let (targets, host) = (&self.spec.options.connect, &self.host);
         let outbound = outbound::forward_ports(&dialer, targets, &host.clock, &host.tasks).await?;
+        let guest_state = self.spec.options.guest.iter().map(|(_, state)| state);
+        let folders = guest_state.chain([&self.folder]).cloned().collect();
         Ok(LiveSandbox {
-            outbound,
+            outbound: (outbound, egress),
+            disk: self
+                .spec
+                .options
+                .disk
+                .map(|bytes| DiskLimit { folders, bytes }),
             stop_timeout: self.stop_timeout,
             host: Arc::clone(&self.host),
             folder: self.folder.clone(),
@@ -454,56 +490,6 @@ fn instance_hostname(set: &str, id: &str) -> String {
     const LONGEST: usize = 63;
     let cut = set.len().min(LONGEST.saturating_sub(id.len() + 1));
     format!("{}-{id}", set[..cut].trim_end_matches('-'))
-}
-
-/// Writes the files that differ between instances of one image.
-fn write_instance_files(
-    overlay: &OverlayMount,
-    hostname: &str,
-    idmap: IdMap,
-) -> std::io::Result<()> {
-    let etc = overlay.upper.join("etc");
-    std::fs::create_dir_all(&etc)?;
-    let root = Some(idmap.host_id(0));
-    std::os::unix::fs::chown(&etc, root, root)?;
-    let files = [
-        ("hostname", format!("{hostname}\n")),
-        (
-            "hosts",
-            format!("127.0.0.1 localhost {hostname}\n::1 localhost\n"),
-        ),
-        // Leave it empty, so that the image's init generates one and instances never share an
-        // identity.
-        ("machine-id", String::new()),
-    ];
-    for (name, text) in files {
-        let path = etc.join(name);
-        std::fs::write(&path, text)?;
-        std::os::unix::fs::chown(&path, root, root)?;
-    }
-    Ok(())
-}
-
-/// Writes the drop-ins that keep Azure's agents from starting into the instance's upper directory.
-fn hold_agents(overlay: &OverlayMount, tree: &ImageTree, idmap: IdMap) -> std::io::Result<()> {
-    use std::os::unix::fs::{PermissionsExt, chown};
-    let root = Some(idmap.host_id(0));
-    let give = |path: &std::path::Path, mode: u32| {
-        std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
-        chown(path, root, root)
-    };
-    for (folder, text) in agents::drop_ins(|path| tree.exists(path)) {
-        let mut path = overlay.upper.clone();
-        for part in folder.split('/') {
-            path.push(part);
-            std::fs::create_dir_all(&path)?;
-            give(&path, 0o755)?;
-        }
-        path.push(agents::DROP_IN);
-        std::fs::write(&path, text)?;
-        give(&path, 0o644)?;
-    }
-    Ok(())
 }
 
 impl PreparedBoot for ReadySandbox {
@@ -552,8 +538,9 @@ struct LiveSandbox {
     dialer: Arc<NamespaceDialer>,
     mode: BootMode,
     tail: console::ConsoleTail,
-    /// Keeps the forwarded ports open.
-    outbound: DropGuard,
+    /// Keeps the forwarded ports and the way to permitted targets open.
+    outbound: (DropGuard, Option<EgressHandle>),
+    disk: Option<DiskLimit>,
     stop_timeout: Duration,
 }
 
@@ -592,9 +579,22 @@ impl RunningBoot for LiveSandbox {
 
     fn ended(&mut self) -> BoxFuture<'_, String> {
         Box::pin(async move {
-            match self.sandbox.wait().await {
-                Ok(exit) => self.tail.exit_reason(&exit.to_string()),
-                Err(err) => error_chain(&err).to_string(),
+            let disk_full = async {
+                match &self.disk {
+                    Some(disk) => disk.exceeded(&self.host.clock, &self.host.tasks).await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                exit = self.sandbox.wait() => match exit {
+                    Ok(exit) => self.tail.exit_reason(&exit.to_string()),
+                    Err(err) => error_chain(&err).to_string(),
+                },
+                reason = disk_full => {
+                    // An orderly shutdown would let it write on.
+                    self.sandbox.kill();
+                    reason
+                }
             }
         })
     }

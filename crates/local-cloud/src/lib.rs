@@ -24,12 +24,13 @@ use std::sync::Arc;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use futures_util::future::LocalBoxFuture;
-use oast_daemon::config::{ConfigProblems, Validate};
+use oast_daemon::config::{ByteSize, ConfigProblems, Validate};
 use oast_daemon::health as pages;
 use oast_daemon::lock::{DirLock, LockError};
 use oast_daemon::metrics::Metric;
 use oast_daemon::secret::Secret;
 use oast_daemon::task::{TaskHandle, TaskPolicy};
+use oast_daemon::telemetry::error_chain;
 use oast_proto::localcloud::v1::local_cloud_server::LocalCloudServer;
 use oast_sandbox::isolate::IdMapError;
 use oast_server::{BindError, BoundPort, PortLimits, ServeContext};
@@ -41,6 +42,7 @@ pub mod api;
 pub mod artifacts;
 pub mod backend;
 pub mod balancer;
+pub mod caddy;
 pub mod cloud;
 pub mod driver;
 pub mod examine;
@@ -56,7 +58,8 @@ pub mod units;
 pub mod view;
 
 use artifacts::{FarmArtifacts, OpenAccount};
-use cloud::{CloudError, CloudHandle, LocalCloud};
+use caddy::CaddyConfig;
+use cloud::{CloudError, CloudHandle, LocalCloud, OperatorSettings};
 use instance::{RuntimeOptions, SandboxRuntime};
 use layers::StoreLayers;
 use oast_daemon::process::ProcessContext;
@@ -70,6 +73,8 @@ use view::{LocalInstanceView, LocalPhase};
 const PORT: u16 = 7474;
 /// Shortest token that is accepted as a secret.
 const TOKEN_MIN: usize = 16;
+/// A booted system writes a few MiB by itself.
+const INSTANCE_DISK_MIN: ByteSize = ByteSize::from_bytes(64 << 20);
 
 /// Configuration of `oast local-cloud`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -96,10 +101,15 @@ pub struct LocalCloudConfig {
     /// Names this cloud's control groups on the machine: letters, digits and dashes. Empty takes
     /// a name that is derived from `data_dir`. Default empty.
     pub farm: String,
+    /// What each instance may write to the host's disk before it is stopped. Its journal gets a
+    /// tenth of that. Default none: no limit.
+    pub instance_disk: Option<ByteSize>,
     /// Connection limits and timeouts.
     pub limits: PortLimits,
     /// The addresses that fleets may connect to and listen on.
     pub permit: AddressPermits,
+    /// The host's Caddy, which serves the fleets' `domains`. Default none: fleets cannot have any.
+    pub caddy: Option<CaddyConfig>,
 }
 
 /// How images are booted.
@@ -128,6 +138,8 @@ impl Default for LocalCloudConfig {
             farm: String::new(),
             limits: PortLimits::default(),
             permit: AddressPermits::default(),
+            instance_disk: None,
+            caddy: None,
         }
     }
 }
@@ -150,11 +162,31 @@ impl Validate for LocalCloudConfig {
             "farm",
             "must contain only letters, digits and dashes",
         );
+        let own = self.listen.to_string();
+        for (field, is_open) in [
+            ("permit.connect", self.permit.allows_target(&own)),
+            ("permit.outbound", self.permit.outbound.allows_target(&own)),
+        ] {
+            problems.require(
+                !is_open,
+                field,
+                "must not include the address of the control API",
+            );
+        }
         problems.require(
-            !self.permit.allows_target(&self.listen.to_string()),
-            "permit.connect",
-            "must not include the address of the control API",
+            self.instance_disk
+                .is_none_or(|size| size >= INSTANCE_DISK_MIN),
+            "instance_disk",
+            "must be at least 64MiB",
         );
+        if let Some(caddy) = &self.caddy {
+            for (field, path) in [
+                ("caddy.config", &caddy.config),
+                ("caddy.sites", &caddy.sites),
+            ] {
+                problems.require(path.is_absolute(), field, "must be an absolute path");
+            }
+        }
         self.limits.validate(problems);
     }
 }
@@ -260,19 +292,23 @@ async fn run_cloud(
     open_account: OpenAccount,
     process: &ProcessContext,
 ) -> Result<(), StartError> {
+    let mut cached_layers = None;
     let instances = || {
         let idmap = IdMap::detect()?;
         let (url, local) = (config.store.as_deref(), config.data_dir.join("artifacts"));
         let artifacts = FarmArtifacts::open(url, &config.store_dir, local, open_account)?;
-        let store = artifacts.store().clone();
+        if let Err(err) = artifacts.store() {
+            tracing::warn!(error = %error_chain(&err), "Cannot open the artifact store; only cached \
+                images can start until it is there.");
+        }
         let cache = config.data_dir.join("layers");
-        let layers = StoreLayers::open(store, &cache, idmap.host_base()).map_err(|err| {
+        let layers = StoreLayers::open(artifacts, &cache, idmap.host_base()).map_err(|err| {
             let doing = format!("open the layer cache {cache}");
             StartError::System { doing, err }
         })?;
         let runtime = SandboxRuntime::new(RuntimeOptions {
             launcher: SandboxLauncher::new(exe.as_std_path(), idmap),
-            layers: Arc::new(layers.following(artifacts)),
+            layers: cached_layers.insert(Arc::new(layers)).clone(),
             folder: config.data_dir.join("instances"),
             farm: config.farm_name(),
             boot: config.boot,
@@ -281,10 +317,11 @@ async fn run_cloud(
         })?;
         Ok(Arc::new(runtime) as Arc<dyn InstanceRuntime>)
     };
-    start_local_cloud(config, instances, process)
-        .await?
-        .ended()
-        .await;
+    let cloud = start_local_cloud(config, instances, process).await?;
+    if let Some(layers) = cached_layers {
+        layers::upkeep::spawn_upkeep_task(layers, cloud.handle.clone(), process);
+    }
+    cloud.ended().await;
     Ok(())
 }
 
@@ -312,7 +349,11 @@ pub async fn start_local_cloud(
     let (handle, cloud) = LocalCloud::start(
         store,
         runtime()?,
-        config.permit.clone(),
+        OperatorSettings {
+            permits: config.permit.clone(),
+            instance_disk: config.instance_disk.map(ByteSize::bytes),
+            caddy: config.caddy.clone(),
+        },
         process.clock.clone(),
         process.tasks.clone(),
     )

@@ -17,6 +17,8 @@ use super::spec::{InstanceImage, LocalSetSpec};
 pub const OPERATIONS_MAX: usize = 64;
 /// Entries of history kept per instance.
 pub const HISTORY_MAX: usize = 256;
+/// Images per set that stay unpacked, so that a rollback needs no store.
+const RECENT_IMAGES_MAX: usize = 5;
 
 /// A number that changes with each accepted operation. Callers quote it in conditional requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,6 +89,22 @@ pub struct SetRecord {
     pub operations: RecentOperations,
     /// Deletion was accepted, and resumes after a restart.
     pub deleting: bool,
+    /// The last images that its instances got, the newest first. Their layers stay unpacked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recent_images: Vec<InstanceImage>,
+}
+
+impl SetRecord {
+    /// Notes that an instance gets this image. Returns false if that changes nothing.
+    pub fn note_image(&mut self, image: &InstanceImage) -> bool {
+        if self.recent_images.first() == Some(image) {
+            return false;
+        }
+        self.recent_images.retain(|recent| recent != image);
+        self.recent_images.insert(0, image.clone());
+        self.recent_images.truncate(RECENT_IMAGES_MAX);
+        true
+    }
 }
 
 /// The kind of a history entry.
@@ -297,6 +315,23 @@ mod tests {
             [(OperationKind::Create, 1), (OperationKind::Reimage, 2)]
         );
         assert_eq!(record.replaced_count, 1);
+    }
+
+    #[test]
+    fn a_set_remembers_its_last_five_images_and_a_rollback_renews_one() {
+        let mut record = SetRecord {
+            spec: LocalSetSpec::new("web", "web", None, 80),
+            etag: Etag(0),
+            address: None,
+            operations: RecentOperations::default(),
+            deleting: false,
+            recent_images: Vec::new(),
+        };
+        for version in ["1", "2", "3", "4", "5", "1", "6"] {
+            assert!(record.note_image(&image(version)));
+        }
+        assert!(!record.note_image(&image("6")));
+        assert_eq!(record.recent_images, ["6", "1", "5", "4", "3"].map(image));
     }
 
     #[test]

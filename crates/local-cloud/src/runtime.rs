@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use camino::Utf8PathBuf;
 use futures_util::future::BoxFuture;
+use oast_http::permit::OutboundTargets;
 
 use super::backend::Dial;
 use super::examine::SetObstacle;
@@ -49,6 +50,10 @@ pub struct BootOptions {
     pub connect: BTreeMap<u16, String>,
     /// Its memory limit, in bytes.
     pub memory: Option<u64>,
+    /// What it may write to the host's disk, in bytes.
+    pub disk: Option<u64>,
+    /// The targets that it may look up and connect to by itself. `None` if there are none.
+    pub permits: Option<Arc<OutboundTargets>>,
     /// Its guest daemon's credentials, and the directory in which that keeps its state.
     pub guest: Option<(GuestCredentials, Utf8PathBuf)>,
     /// Directories to stack on the image's layers, the lowest first.

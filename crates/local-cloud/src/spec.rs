@@ -161,6 +161,9 @@ pub struct LocalSetSpec {
     pub fleet: String,
     /// Where the balancer listens; port 0 picks one and keeps it. `None` for no balancer.
     pub listen: Option<SocketAddr>,
+    /// The names at which Caddy serves the balancer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub domains: Vec<String>,
     /// TCP port on which an instance serves.
     pub service_port: u16,
     /// The health check.
@@ -192,6 +195,7 @@ impl LocalSetSpec {
             name: name.to_owned(),
             fleet: fleet.to_owned(),
             listen,
+            domains: Vec::new(),
             service_port,
             health: LocalHealthCheck::default(),
             drain_timeout: DRAIN_TIMEOUT,
@@ -200,6 +204,12 @@ impl LocalSetSpec {
             connect: BTreeMap::new(),
             memory: None,
         }
+    }
+
+    /// Whether only Caddy needs to know the balancer's port, so that any will do.
+    #[must_use]
+    pub fn is_behind_caddy(&self) -> bool {
+        !self.domains.is_empty() && self.listen.is_some_and(|address| address.port() == 0)
     }
 
     /// Checks names, limits and relations.
@@ -213,6 +223,18 @@ impl LocalSetSpec {
                 "service_port",
                 "must be between 1 and 65535",
             ));
+        }
+        // A domain becomes a word in Caddy's configuration.
+        let is_label = |label: &str| validate_name("domains", label, SET_NAME_MAX).is_ok();
+        let is_domain = |name: &String| name.contains('.') && name.split('.').all(is_label);
+        if !self.domains.iter().all(is_domain) {
+            return Err(InvalidSpec::new(
+                "domains",
+                "must be full names in lower case",
+            ));
+        }
+        if !self.domains.is_empty() && self.listen.is_none() {
+            return Err(InvalidSpec::new("domains", "requires `listen`"));
         }
         if self.drain_timeout > DRAIN_TIMEOUT_MAX {
             return Err(InvalidSpec::new(

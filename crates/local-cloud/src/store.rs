@@ -325,6 +325,7 @@ mod tests {
             address: None,
             operations: RecentOperations::default(),
             deleting: false,
+            recent_images: Vec::new(),
         }
     }
 

@@ -6,7 +6,7 @@ use super::backend::BackendHealth;
 use super::balancer::BalancerCounts;
 use super::record::{Etag, InstanceRecord};
 use super::runtime::BootMode;
-use super::spec::LocalSetSpec;
+use super::spec::{InstanceImage, LocalSetSpec};
 
 /// An instance's lifecycle phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +67,8 @@ pub struct SetView {
     pub listen_error: String,
     /// The balancer's counters.
     pub counts: BalancerCounts,
+    /// The last images that its instances got.
+    pub recent_images: Vec<InstanceImage>,
     /// The instances.
     pub instances: Vec<LocalInstanceView>,
 }

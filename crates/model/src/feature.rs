@@ -313,5 +313,7 @@ features! {
         MergeQueues = "merge-queues",
         /// Neither a skipped nor a cancelled run stands for the result of a commit.
         TrueStatuses = "true-statuses",
+        /// A fleet is served over HTTPS at its domains.
+        Domains = "domains",
     }
 }

@@ -246,6 +246,9 @@ pub struct FleetFinding {
     /// Whether it concerns only images with the guest daemon.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_with_daemon: bool,
+    /// Whether visitors fail to reach the fleet, however healthy its instances are.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_outage: bool,
     /// What is wrong.
     pub problem: String,
     /// What to do, with the key to change.
@@ -266,6 +269,7 @@ impl FleetFinding {
         FleetFinding {
             blocks: false,
             only_with_daemon: false,
+            is_outage: false,
             problem: problem.into(),
             fix: fix.into(),
             blocks_returns: false,

@@ -341,7 +341,7 @@ fn run_session(
     let (ours, theirs) = wire::socket_pair().named("socketpair")?;
     if supervisor.fork_inside()? == ForkSide::Child {
         let gates = supervisor.gates.take();
-        system::close_all_except(gates.iter().chain([&theirs]));
+        proc::close_all_except(gates.iter().chain([&theirs]));
         let fault = init::run(supervisor.spec, gates, theirs.as_fd());
         let _ = wire::send(&theirs, &FromInside::Failed(fault), &[]);
         proc::exit(1);

@@ -38,8 +38,11 @@ const PASSED_ON: [i32; 6] = [
 ];
 
 /// Replaces this process with the image's init. Returns only on failure, with the reason.
-pub(crate) fn become_command(spec: &SandboxSpec) -> SyscallError {
+pub(crate) fn become_command(spec: &SandboxSpec, gates: Option<OwnedFd>) -> SyscallError {
     proc::default_signals();
+    if let Some(Err(fault)) = gates.map(watch::redirect_own_connections) {
+        return fault;
+    }
     exec_program(spec)
 }
 

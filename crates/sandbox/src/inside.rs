@@ -42,7 +42,7 @@ pub(crate) fn run_child(spec: &SandboxSpec, monitor: OwnedFd) -> ! {
                 boot::boot_and_run(spec, plan, &upper, gates, monitor.as_fd())
             }
             (None, InitMode::Ours) => init::run(spec, gates, monitor.as_fd()),
-            (None, InitMode::Own) => init::become_command(spec),
+            (None, InitMode::Own) => init::become_command(spec, gates),
         },
         Err(fault) => fault,
     };
@@ -146,7 +146,7 @@ fn set_up_network(
     monitor: BorrowedFd<'_>,
 ) -> Result<Option<OwnedFd>, SyscallError> {
     if spec.network != SandboxNetwork::Host {
-        loopback::bring_up(&spec.addresses)?;
+        loopback::bring_up(&spec.addresses, spec.network == SandboxNetwork::Redirected)?;
     }
     let namespace = rustix::fs::open(
         "/proc/self/ns/net",
@@ -155,13 +155,7 @@ fn set_up_network(
     )
     .at("open", "/proc/self/ns/net")?;
     let (mut fds, mut gates) = (vec![namespace], None);
-    if spec.network == SandboxNetwork::Proxy {
-        let address = format!("127.0.0.1:{PROXY_PORT}");
-        fds.push(
-            TcpListener::bind(&address)
-                .at("listen for the proxy on", &address)?
-                .into(),
-        );
+    if [SandboxNetwork::Proxy, SandboxNetwork::Redirected].contains(&spec.network) {
         // Resolvers ask this port unless the image names a server.
         let address = format!("0.0.0.0:{DNS_PORT}");
         let names = UdpSocket::bind(&address).at("listen for DNS on", &address)?;
@@ -169,6 +163,11 @@ fn set_up_network(
         let (ours, theirs) = wire::socket_pair().named("socketpair")?;
         fds.extend([names.into(), theirs]);
         gates = Some(ours);
+    }
+    if spec.network == SandboxNetwork::Proxy {
+        let address = format!("127.0.0.1:{PROXY_PORT}");
+        let proxy = TcpListener::bind(&address).at("listen for the proxy on", &address)?;
+        fds.push(proxy.into());
     }
     let fds: Vec<BorrowedFd<'_>> = fds.iter().map(AsFd::as_fd).collect();
     wire::send(monitor, &FromInside::Network, &fds).named("send to monitor")?;

@@ -63,7 +63,7 @@ pub struct Sandbox {
     pub stderr: Option<ChildStderr>,
     /// The network namespace, for [`super::netns`].
     pub namespace: Option<OwnedFd>,
-    /// With [`SandboxNetwork::Proxy`]: the listening sockets inside, for [`super::proxy`].
+    /// If it has a way out: the listening sockets inside, for [`super::proxy`].
     pub listener: Option<EgressSockets>,
     /// With [`SandboxSpec::terminal`]: its controlling end.
     pub terminal: Option<OwnedFd>,
@@ -407,15 +407,12 @@ impl Sandbox {
                 }
                 let mut fds = fds.into_iter();
                 self.namespace = fds.next();
-                self.listener =
-                    fds.next()
-                        .zip(fds.next())
-                        .zip(fds.next())
-                        .map(|((proxy, names), gates)| EgressSockets {
-                            proxy: proxy.into(),
-                            names: names.into(),
-                            gates,
-                        });
+                let egress = fds.next().zip(fds.next());
+                self.listener = egress.map(|(names, gates)| EgressSockets {
+                    proxy: fds.next().map(Into::into),
+                    names: names.into(),
+                    gates,
+                });
                 Ok(())
             }
             Some((FromMonitor::Failed(fault), _)) => Err(self.setup_error(fault).await),

@@ -8,8 +8,9 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType};
 
 use crate::isolate::{SyscallContext, SyscallError};
 
-/// Brings `lo` up and adds the addresses, for the calling process's network namespace.
-pub(crate) fn bring_up(addresses: &[Ipv4Addr]) -> Result<(), SyscallError> {
+/// Brings `lo` up and adds the addresses, for the calling process's network namespace. The kernel
+/// takes an address's whole class for local, so one with a way out needs `is_single`.
+pub(crate) fn bring_up(addresses: &[Ipv4Addr], is_single: bool) -> Result<(), SyscallError> {
     let socket = rustix::net::socket_with(
         AddressFamily::INET,
         SocketType::DGRAM,
@@ -22,21 +23,29 @@ pub(crate) fn bring_up(addresses: &[Ipv4Addr]) -> Result<(), SyscallError> {
     ioctl(&socket, libc::SIOCSIFFLAGS, &mut request).named("bring up the loopback device")?;
     for (index, address) in addresses.iter().enumerate() {
         let mut request = interface_request(&format!("lo:{}", index + 1));
-        let address_in = libc::sockaddr_in {
-            sin_family: libc::AF_INET as libc::sa_family_t,
-            sin_port: 0,
-            sin_addr: libc::in_addr {
-                s_addr: u32::from_ne_bytes(address.octets()),
-            },
-            sin_zero: [0; 8],
-        };
-        // SAFETY: sockaddr_in and sockaddr have the same size and any bytes are a valid sockaddr.
-        request.ifr_ifru.ifru_addr =
-            unsafe { std::mem::transmute::<libc::sockaddr_in, libc::sockaddr>(address_in) };
+        request.ifr_ifru.ifru_addr = socket_address(*address);
         ioctl(&socket, libc::SIOCSIFADDR, &mut request)
             .at("add loopback address", address.to_string())?;
+        if is_single {
+            request.ifr_ifru.ifru_netmask = socket_address(Ipv4Addr::BROADCAST);
+            ioctl(&socket, libc::SIOCSIFNETMASK, &mut request)
+                .at("set the netmask of", address.to_string())?;
+        }
     }
     Ok(())
+}
+
+fn socket_address(address: Ipv4Addr) -> libc::sockaddr {
+    let address_in = libc::sockaddr_in {
+        sin_family: libc::AF_INET as libc::sa_family_t,
+        sin_port: 0,
+        sin_addr: libc::in_addr {
+            s_addr: u32::from_ne_bytes(address.octets()),
+        },
+        sin_zero: [0; 8],
+    };
+    // SAFETY: sockaddr_in and sockaddr have the same size and any bytes are a valid sockaddr.
+    unsafe { std::mem::transmute::<libc::sockaddr_in, libc::sockaddr>(address_in) }
 }
 
 fn interface_request(name: &str) -> libc::ifreq {

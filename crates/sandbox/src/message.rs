@@ -39,8 +39,8 @@ pub(crate) enum ToMonitor {
 /// Monitor to launcher.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum FromMonitor {
-    /// The command runs. Carries the network namespace, then the proxy's listening socket if there
-    /// is one, then the other end of the command's terminal if it has one.
+    /// The command runs. Carries the network namespace, then the proxy's sockets if there are
+    /// any, then the other end of the command's terminal if it has one.
     Started {
         init_pid: i32,
         terminal: bool,
@@ -61,7 +61,7 @@ pub(crate) enum ToInside {
 /// The process inside to its monitor.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum FromInside {
-    /// Carries the network namespace, then the proxy's listening socket if there is one.
+    /// Carries the network namespace, then the proxy's sockets if there are any.
     Network,
     /// The other end of the console of an image's init, or of a command's terminal.
     Console,

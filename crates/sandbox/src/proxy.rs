@@ -30,6 +30,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::{TaskHandle, TaskPolicy, TaskRegistry};
+use oast_http::permit::OutboundTargets;
 use oast_http::{HttpConnection, HttpDialError, ProxyServer, ProxySettings};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -39,6 +40,7 @@ use tracing::{debug, warn};
 pub(crate) mod direct;
 pub mod machine;
 mod names;
+mod permitted;
 pub mod policy;
 mod route;
 
@@ -79,7 +81,7 @@ pub fn proxy_variables() -> [(String, String); 7] {
 /// The sockets in a sandbox that its proxy serves.
 #[derive(Debug)]
 pub struct EgressSockets {
-    pub proxy: StdListener,
+    pub proxy: Option<StdListener>,
     pub names: std::net::UdpSocket,
     /// Where process 1 passes on the programs' direct connections.
     pub gates: OwnedFd,
@@ -89,6 +91,7 @@ pub struct EgressSockets {
 #[derive(Debug, Clone)]
 pub struct EgressProxy {
     policy: Arc<EgressPolicy>,
+    permits: Option<Arc<OutboundTargets>>,
     upstream: Arc<UpstreamProxies>,
     tasks: TaskRegistry,
     clock: SharedClock,
@@ -121,6 +124,8 @@ pub struct ProxyCounts {
 #[derive(Debug)]
 struct ProxyState {
     policy: Arc<EgressPolicy>,
+    /// If present, nothing else is reachable.
+    permits: Option<Arc<OutboundTargets>>,
     upstream: Arc<UpstreamProxies>,
     tasks: TaskRegistry,
     clock: SharedClock,
@@ -137,6 +142,7 @@ impl EgressProxy {
     pub fn new(policy: EgressPolicy, tasks: TaskRegistry, clock: SharedClock) -> Self {
         Self {
             policy: Arc::new(policy),
+            permits: None,
             upstream: Arc::new(UpstreamProxies::new(ProxySettings::default(), false)),
             tasks,
             clock,
@@ -148,6 +154,13 @@ impl EgressProxy {
     #[must_use]
     pub fn with_upstream(mut self, proxies: ProxySettings, remote_dns: bool) -> Self {
         self.upstream = Arc::new(UpstreamProxies::new(proxies, remote_dns));
+        self
+    }
+
+    /// Refuses every destination that the operator does not permit.
+    #[must_use]
+    pub fn restricted_to(mut self, permits: Arc<OutboundTargets>) -> Self {
+        self.permits = Some(permits);
         self
     }
 
@@ -184,7 +197,13 @@ impl EgressProxy {
     pub fn serve_sandbox(&self, sockets: EgressSockets) -> io::Result<EgressHandle> {
         sockets.names.set_nonblocking(true)?;
         let names = UdpSocket::from_std(sockets.names)?;
-        let mut handle = self.serve(sockets.proxy)?;
+        let mut handle = match sockets.proxy {
+            Some(listener) => self.serve(listener)?,
+            None => EgressHandle {
+                shared: self.shared(),
+                tasks: Vec::new(),
+            },
+        };
         let shared = handle.shared.clone();
         handle
             .tasks
@@ -199,6 +218,7 @@ impl EgressProxy {
     fn shared(&self) -> Arc<ProxyState> {
         Arc::new(ProxyState {
             policy: self.policy.clone(),
+            permits: self.permits.clone(),
             upstream: self.upstream.clone(),
             tasks: self.tasks.clone(),
             clock: self.clock.clone(),
@@ -425,9 +445,12 @@ impl ProxyState {
 
     fn record_refusal(&self, refused: RefusedDestination) {
         self.refused.fetch_add(1, Ordering::Relaxed);
-        warn!(destination = %refused.destination, address = %refused.address, why = %refused.why,
-            "steps are not allowed to connect to that address");
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        // A service may try again for months.
+        if !refusals.contains(&refused) {
+            warn!(destination = %refused.destination, address = %refused.address, why = %refused.why,
+                "A step or instance is not allowed to connect to that address.");
+        }
         if refusals.len() == KEPT_REFUSALS {
             refusals.pop_front();
         }

@@ -170,6 +170,9 @@ pub enum SandboxNetwork {
     /// As `None`, with a listening socket at 127.0.0.1:3128 that is handed to the caller for
     /// [`super::proxy`].
     Proxy,
+    /// As `Proxy`, but only for programs' own lookups and connections: there is no proxy's port and
+    /// no variable.
+    Redirected,
     /// The worker's own network. Needs the worker's permission.
     Host,
 }

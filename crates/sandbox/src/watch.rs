@@ -40,7 +40,7 @@ mod programs;
 mod reply;
 mod settings;
 
-pub(super) use self::egress::handle_service_call;
+pub(super) use self::egress::{handle_service_call, redirect_own_connections};
 pub(super) use self::filter::{install_egress_listener, install_listener};
 use crate::findings::{
     KernelFacility, KernelGuard, KernelOperation, MissingService, OperationOutcome, RootSize,

@@ -92,6 +92,8 @@ pub struct SetSpec {
     pub fleet: String,
     /// Where clients reach it; `None` if it has no load balancer.
     pub listen: Option<SocketAddr>,
+    /// The names at which its load balancer is served over HTTPS.
+    pub domains: Vec<String>,
     /// TCP port on which an instance serves, or else the port of its health check.
     pub service_port: u16,
     /// The health check.

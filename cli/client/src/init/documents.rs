@@ -24,13 +24,15 @@ pub(super) struct InitTarget<'a> {
     pub(super) has_master_branch: bool,
     pub(super) release: DebianRelease,
     pub(super) listen: SocketAddr,
+    /// Takes the place of `listen`.
+    pub(super) domain: Option<&'a str>,
 }
 
 impl InitTarget<'_> {
     pub(super) fn fleet(&self) -> String {
-        const ENDING: &str = "-staging";
-        let start: String = self.name.chars().take(MAX_NAME - ENDING.len()).collect();
-        format!("{}{ENDING}", start.trim_end_matches('-'))
+        let ending = self.domain.map_or("-staging", |_| "-prod");
+        let start: String = self.name.chars().take(MAX_NAME - ending.len()).collect();
+        format!("{}{ending}", start.trim_end_matches('-'))
     }
 }
 
@@ -169,10 +171,10 @@ pub(super) fn farm_yaml(target: &InitTarget<'_>, recipe: &AppRecipe) -> String {
     };
     let mut keys = Vec::new();
     if let Some(port) = recipe.port {
-        keys.push(format!(
-            "listen: {}",
-            yaml_scalar(&target.listen.to_string())
-        ));
+        keys.push(match target.domain {
+            Some(domain) => format!("domains: [{}]", yaml_scalar(domain)),
+            None => format!("listen: {}", yaml_scalar(&target.listen.to_string())),
+        });
         keys.push(format!("serve: {{ port: {port} }}"));
         if recipe.no_http_check.is_none() {
             // Azure's default host is the VM's name, which even a broken service may answer with 400.

@@ -13,6 +13,7 @@ fn args(folder: &Path) -> Args {
         project: None,
         base: None,
         listen: SocketAddr::from(([127, 0, 0, 1], 8081)),
+        domain: None,
         from_packer: None,
     }
 }

@@ -78,14 +78,15 @@ fn unknown_names(
     }
     let spec = document.get("spec").unwrap_or(document);
     if lacks_port(fleet, &publishers) {
+        let key = fleet.listen.map_or("domains", |_| "listen");
         problems.push(Diagnostic {
             code: DiagnosticCode::MissingKey,
             severity: DiagnosticSeverity::Error,
             file: file.to_owned(),
-            place: spec.get("listen").unwrap_or(spec).place,
-            path: "spec.listen".to_owned(),
+            place: spec.get(key).unwrap_or(spec).place,
+            path: format!("spec.{key}"),
             message: format!(
-                "a fleet with `listen` must also set `serve` because image `{image}` has no container that exposes a port"
+                "a fleet with `{key}` must also set `serve` because image `{image}` has no container that exposes a port"
             ),
             hint: Some("specify the instances' port, such as `serve: { port: 80 }`".to_owned()),
         });
@@ -110,7 +111,7 @@ fn unknown_names(
 fn lacks_port(fleet: &FleetSpec, publishers: &[&Pipeline]) -> bool {
     let apps = publishers.iter().filter_map(|one| one.app.as_deref());
     let mut services = apps.flat_map(|app| &app.services);
-    fleet.listen.is_some()
+    fleet.receives_traffic()
         && fleet.serve.is_none()
         && !publishers.is_empty()
         && !services.any(|(name, service)| service.has_container_defaults(name))

@@ -184,6 +184,9 @@ fn fleet_facts(fleet: &v1::Fleet) -> Markup {
                 }
             }
             @if !fleet.policy.is_empty() { dt { "Policy" } dd { (fleet.policy.join(" · ")) } }
+            @for domain in &fleet.domains {
+                dt { "Domain" } dd { a href={ "https://" (domain) "/" } { (domain) } }
+            }
             @if !fleet.listen.is_empty() { dt { "Address" } dd { code { (fleet.listen) } } }
             dt { "Team" } dd { (fleet.team) }
         }

@@ -676,6 +676,7 @@ impl CheckRun<'_> {
             region: Some(settings.region.clone()),
             azure: Some(instances.clone()),
             local: None,
+            domains: Vec::new(),
         };
         let clock = &self.process.clock;
         let deadline = clock.monotonic() + START_TIMEOUT;

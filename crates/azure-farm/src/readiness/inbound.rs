@@ -257,6 +257,7 @@ impl ReadinessChecks {
         });
         if let Some((problem, fix)) = daemon.filter(|_| set.daemon != DaemonUse::Unknown) {
             findings.push(FleetFinding {
+                is_outage: false,
                 blocks: set.daemon == DaemonUse::Required,
                 only_with_daemon: false,
                 problem: format!(

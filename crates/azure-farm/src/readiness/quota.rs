@@ -138,6 +138,7 @@ impl RegionQuotas {
                 .then(|| FleetFinding::warning(problem, "request quota for one more VM"));
         }
         (machines < desired_count).then(|| FleetFinding {
+            is_outage: false,
             blocks: creates && machines < needed,
             only_with_daemon: false,
             problem: format!(

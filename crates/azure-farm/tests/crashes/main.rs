@@ -211,6 +211,7 @@ fn spec(fleet: &str, subnet: &str, orchestration: OrchestrationMode) -> SetSpec 
         tags: Default::default(),
         region: Some(REGION.to_owned()),
         local: None,
+        domains: Vec::new(),
         azure: Some(AzureInstances {
             adopt: false,
             options: Default::default(),

@@ -194,10 +194,13 @@ impl LayerIndex {
 /// Reads and validates an index, so that data from a shared directory cannot make an unpack write
 /// outside its target.
 pub fn read_index(store: &ArtifactStore, blob: Digest) -> Result<LayerIndex, LayerIndexError> {
-    let record = store.read_blob(blob, MAX_INDEX_BYTES)?;
+    parse_index(&store.read_blob(blob, MAX_INDEX_BYTES)?, blob)
+}
+
+/// Checks and returns the index in `record`. Errors name it as `blob`.
+pub fn parse_index(record: &[u8], blob: Digest) -> Result<LayerIndex, LayerIndexError> {
     let broken = |reason: String| LayerIndexError::Record { blob, reason };
-    let index: LayerIndex =
-        rmp_serde::from_slice(&record).map_err(|err| broken(err.to_string()))?;
+    let index: LayerIndex = rmp_serde::from_slice(record).map_err(|err| broken(err.to_string()))?;
     if index.version != VERSION {
         return Err(broken(format!("it has format version {}", index.version)));
     }
@@ -233,7 +236,7 @@ pub fn read_index(store: &ArtifactStore, blob: Digest) -> Result<LayerIndex, Lay
     }
     match below_leaf {
         Some(path) => Err(broken(format!("{path} has no parent directory"))),
-        None => match index.read_allocated(&record) {
+        None => match index.read_allocated(record) {
             Some(allocated) => Ok(index.with_allocated(allocated)),
             None => Err(broken("its allocated blocks are invalid".to_owned())),
         },

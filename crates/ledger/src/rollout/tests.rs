@@ -74,6 +74,7 @@ fn fleet(sets: Vec<ScaleSet>, strategy: RolloutStrategy) -> FleetRecord {
         checks: Default::default(),
         repair_history: Default::default(),
         restore: None,
+        restore_decided: None,
         defaults: None,
     }
 }

@@ -186,6 +186,9 @@ pub struct FleetRecord {
     /// Set while a restore keeps the farm from managing it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<super::FleetRestore>,
+    /// The first decision after its last restore. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_decided: Option<Seq>,
 }
 
 /// A version that a whole fleet ran well.
@@ -437,6 +440,25 @@ pub(super) fn apply(
     }
 }
 
+/// A domain belongs to the fleet that declared it first, until that one gives it up.
+fn check_domains_are_free(ledger: &Ledger, spec: &FleetSpec) -> Result<(), CommandRejection> {
+    let others = ledger.fleets.iter().filter(|(name, _)| **name != spec.name);
+    for (name, other) in others {
+        let mut domains = spec.domains.iter();
+        let Some(domain) = domains.find(|domain| other.spec.domains.contains(domain)) else {
+            continue;
+        };
+        let holder = match other.spec.team == spec.team {
+            true => format!("fleet `{name}`"),
+            false => "a fleet of another team".to_owned(),
+        };
+        return Err(CommandRejection::Forbidden(format!(
+            "{holder} has the domain {domain}: remove it there first, or choose another"
+        )));
+    }
+    Ok(())
+}
+
 fn apply_fleet(
     ledger: &mut Ledger,
     cx: &ApplyContext,
@@ -458,6 +480,7 @@ fn apply_fleet(
             "{holder} listens on {listen}: choose another address"
         )));
     }
+    check_domains_are_free(ledger, &spec)?;
     ledger.check_policy(&spec)?;
     // Repairs would apply the new check to the running version, which could never pass it.
     let fleet_record = ledger.fleets.get(&spec.name);
@@ -531,6 +554,7 @@ fn apply_fleet(
                     .has(Feature::StoredDefaults)
                     .then_some(FleetDefaults::CURRENT),
                 restore: None,
+                restore_decided: None,
             };
             ledger.fleets.insert(name.clone(), record);
             first_revision

@@ -66,6 +66,8 @@ struct World {
     from: BaseImage,
     /// The image that runs publish.
     image: ImageName,
+    /// Its `publish.keep`.
+    keep: Option<u32>,
     triggers: Vec<PipelineTrigger>,
     /// The providers that the worker reaches.
     reaches: Vec<&'static str>,
@@ -209,6 +211,7 @@ fn fleet(count: u32) -> resource::FleetSpec {
         scale: None,
         metrics: None,
         local: None,
+        domains: Vec::new(),
         rollout: None,
         hooks: Default::default(),
         jobs: Vec::new(),
@@ -232,6 +235,7 @@ impl World {
             engine: BakeEngine::Disk,
             from: pipeline().bake.from,
             image: pipeline().publish.image,
+            keep: None,
             triggers: Vec::new(),
             reaches: vec!["local"],
             doubts: Vec::new(),
@@ -415,6 +419,7 @@ impl World {
                     app: self.commands.app.clone(),
                     publish: PublishSpec {
                         image: self.image.clone(),
+                        keep: self.keep,
                         ..pipeline().publish
                     },
                     bake: BakeSpec {

@@ -268,6 +268,14 @@ fn instance_conditions(
             _ => StatusSummary::new("degraded", StatusLevel::Warning, reason),
         });
     }
+    if let Some(outage) = observation
+        .findings
+        .iter()
+        .find(|finding| finding.is_outage)
+    {
+        let reason = outage.problem.clone();
+        conditions.push(StatusSummary::new("degraded", StatusLevel::Warning, reason));
+    }
     let is_other =
         |one: &&InstanceView| one.available() && (one.version.is_none() || fleet.has_drifted(one));
     let others = observation.instances.iter().filter(is_other).count();

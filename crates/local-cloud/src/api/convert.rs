@@ -48,6 +48,7 @@ pub(super) fn set_spec(spec: Option<wire::ScaleSetSpec>) -> Result<LocalSetSpec,
         set.health = health_check(check)?;
     }
     set.drain_timeout = duration_or_default(spec.drain_timeout_ms, set.drain_timeout);
+    set.domains = spec.domains;
     set.model = spec.model.map(image_from_wire);
     set.tags = spec.tags.into_iter().collect();
     for (inside, target) in spec.connect {
@@ -122,6 +123,7 @@ pub(super) fn set_to_wire(view: &SetView) -> wire::ScaleSet {
             name: spec.name.clone(),
             fleet: spec.fleet.clone(),
             listen: spec.listen.map(|a| a.to_string()).unwrap_or_default(),
+            domains: spec.domains.clone(),
             service_port: u32::from(spec.service_port),
             health: Some(wire::HealthCheck {
                 path: spec.health.path.clone(),

@@ -29,6 +29,7 @@ pub(super) struct BalancerSlot {
 #[derive(Debug)]
 struct LoadBalancer {
     fleet: String,
+    is_behind_caddy: bool,
     pool: Arc<BackendPool>,
     users: usize,
     stop: CancellationToken,
@@ -81,6 +82,11 @@ impl LoadBalancers {
         if let Some(obstacle) = examine::of_listener(&self.permits, address) {
             return Err(InvalidSpec::new("listen", obstacle.to_string()).into());
         }
+        let is_shared =
+            |balancer: &LoadBalancer| balancer.is_behind_caddy && balancer.fleet == spec.fleet;
+        let shared = self.by_address.iter().find(|(_, one)| is_shared(one));
+        let shared = shared.filter(|_| spec.is_behind_caddy());
+        let address = shared.map_or(address, |(address, _)| *address);
         if let Some(balancer) = self.by_address.get_mut(&address) {
             if balancer.fleet != spec.fleet {
                 return Err(CloudError::Conflict(format!(
@@ -109,6 +115,7 @@ impl LoadBalancers {
         let fleet = spec.fleet.clone();
         let entry = LoadBalancer {
             fleet,
+            is_behind_caddy: spec.is_behind_caddy(),
             pool: Arc::clone(&pool),
             users: 1,
             stop,

@@ -62,7 +62,7 @@ impl CloudInstance {
             .map(|a| a.port());
         let saved = record.clone();
         shared.save(move |s| s.save_instance(&saved)).await?;
-        Ok(CloudInstance::launch(shared, set, record, direct).await)
+        Ok(CloudInstance::launch(shared, set, record, direct, false).await)
     }
 
     /// Starts an instance from its durable record.
@@ -77,7 +77,7 @@ impl CloudInstance {
             .and_then(|d| d.local_addr().ok())
             .map(|a| a.port());
         record.deleting |= set.record.deleting;
-        CloudInstance::launch(shared, set, record, direct).await
+        CloudInstance::launch(shared, set, record, direct, true).await
     }
 
     async fn launch(
@@ -85,6 +85,7 @@ impl CloudInstance {
         set: &CloudSet,
         record: InstanceRecord,
         direct: Option<TcpListener>,
+        is_restored: bool,
     ) -> CloudInstance {
         let stop = shared.stop.child_token();
         let backend = PoolBackend::new(&record.id, record.draining);
@@ -99,6 +100,7 @@ impl CloudInstance {
         };
         let driver = InstanceDriver {
             identity,
+            restored: is_restored.then(|| record.image.clone()),
             runtime: Arc::clone(&shared.runtime),
             backend: Arc::clone(&backend),
             clock: shared.clock.clone(),
@@ -281,6 +283,7 @@ impl CloudInstance {
             DriverReport::Started { mode, gap, .. } => {
                 tracing::info!(%set, instance = %id, image_version = %self.record.image.version, ?mode, gap_ms = gap.as_millis(), "Instance is running.");
                 self.phase = LocalPhase::Running;
+                self.reason.clear();
                 self.mode = Some(mode);
                 self.starts += 1;
                 let gap_ms = u64::try_from(gap.as_millis()).unwrap_or(u64::MAX).max(1);
@@ -344,13 +347,15 @@ fn instance_goal(
         }
         obstacle.is_none()
     });
-    let guest = record.guest.clone();
+    let (guest, outbound) = (record.guest.clone(), &shared.permits.outbound);
     InstanceGoal {
         boot: record.boot,
         image: record.image.clone(),
         options: BootOptions {
             connect,
             memory: set.memory,
+            disk: shared.instance_disk,
+            permits: (!outbound.0.is_empty()).then(|| Arc::new(outbound.clone())),
             guest: guest.map(|guest| (guest, shared.store.guest_state(record))),
             extra_layers: Vec::new(),
         },

@@ -1,6 +1,7 @@
 //! One scale set in memory: its record, its share of a balancer, its instances, its watchers.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -9,7 +10,7 @@ use super::balance::{BalancerSlot, LoadBalancers};
 use super::{CloudContext, CloudError, CloudInstance};
 use crate::balancer::BalancerCounts;
 use crate::record::SetRecord;
-use crate::spec::{LocalSetSpec, id_order};
+use crate::spec::{InstanceImage, LocalSetSpec, id_order};
 use crate::view::SetView;
 
 #[derive(Debug)]
@@ -29,6 +30,7 @@ impl CloudSet {
             address: None,
             listen_error: String::new(),
             counts: BalancerCounts::default(),
+            recent_images: Vec::new(),
             instances: Vec::new(),
         };
         CloudSet {
@@ -40,8 +42,11 @@ impl CloudSet {
     }
 
     /// Loads a set from its durable record.
-    pub(super) async fn load(record: SetRecord, balancers: &mut LoadBalancers) -> CloudSet {
+    pub(super) async fn load(mut record: SetRecord, balancers: &mut LoadBalancers) -> CloudSet {
         let slot = acquire_balancer(&record, balancers).await;
+        if let Ok(slot) = &slot {
+            record.address = Some(slot.address);
+        }
         CloudSet::new(record, slot)
     }
 
@@ -71,7 +76,9 @@ impl CloudSet {
             (Some(bound), Some(wanted)) if wanted.port() == 0 => bound.ip() == wanted.ip(),
             (bound, wanted) => bound == wanted,
         };
-        !is_kept || spec.fleet != self.record.spec.fleet
+        // Caddy's balancer is shared by the fleet, and must not hold a port that was given up.
+        let is_new_to_caddy = spec.is_behind_caddy() && !self.record.spec.is_behind_caddy();
+        !is_kept || is_new_to_caddy || spec.fleet != self.record.spec.fleet
     }
 
     /// Lets the instances keep what they started with, before the set changes.
@@ -89,6 +96,21 @@ impl CloudSet {
                     .await?;
                 instance.record = record;
             }
+        }
+        Ok(())
+    }
+
+    /// Notes durably that an instance gets this image.
+    pub(super) async fn note_image(
+        record: &mut SetRecord,
+        shared: &CloudContext,
+        image: &InstanceImage,
+    ) -> Result<(), CloudError> {
+        let mut changed = record.clone();
+        if changed.note_image(image) {
+            let saved = changed.clone();
+            shared.save(move |store| store.save_set(&saved)).await?;
+            *record = changed;
         }
         Ok(())
     }
@@ -163,6 +185,7 @@ impl CloudSet {
             address,
             listen_error,
             counts,
+            recent_images: self.record.recent_images.clone(),
             instances,
         }
     }
@@ -175,7 +198,13 @@ async fn acquire_balancer(
     let Some(address) = record.address.or(record.spec.listen) else {
         return Err(String::new());
     };
-    balancers.acquire_at(&record.spec, address).await.map_err(|err| {
+    let mut slot = balancers.acquire_at(&record.spec, address).await;
+    if slot.is_err() && record.spec.is_behind_caddy() {
+        // Another program has the port since the reboot.
+        let any_port = SocketAddr::new(address.ip(), 0);
+        slot = balancers.acquire_at(&record.spec, any_port).await;
+    }
+    slot.map_err(|err| {
         tracing::warn!(set = %record.spec.name, %address, %err, "Scale set cannot listen on its \
             address; retrying.");
         err.to_string()

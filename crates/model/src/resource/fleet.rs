@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::azure::check_fleet_options;
+use super::domains::{DOMAIN_NAMES, check_domains};
 use super::health::check_health_port;
 use super::local::read_local;
 use super::policy::check_preceding_fleet;
@@ -42,13 +43,15 @@ const SET_NAME: NameFormat = NameFormat("a scale set name");
     check = check_worker_names(name, workers, sets),
     check = check_preceding_fleet(name, rollout),
     check = check_health_port(serve, health),
-    check = check_http_gates(listen, serve, health, rollout),
+    check = check_domains(provider, domains),
+    check = check_http_gates(listen, domains, serve, health, rollout),
     check = check_policy_gates(provider, rollout),
     hint("strategy gates onFailure after sources", "move it to `rollout`"),
     hint("env files", "move it to `settings`"),
     hint("autoscale autoscaling scaling", "use `scale` instead, with a value such as \
         `{ cpu: 60% }`"),
     hint("count most maxCount", "move it to an item of `sets`"),
+    hint("domain host hosts hostname", "use `domains: [shop.example.com]`"),
     hint("port", "set the instances' port with `serve: { port: 80 }`"),
 )]
 pub struct FleetSpec {
@@ -70,13 +73,19 @@ pub struct FleetSpec {
     pub sets: Vec<ScaleSet>,
     /// IP address and port of the load balancer. The local cloud accepts loopback addresses and
     /// those in its `permit.listen`. On Azure, this is the address of your load balancer. Omit it if
-    /// the fleet receives no traffic.
+    /// the fleet receives no traffic, or only at its `domains`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[since(Feature::ServiceHealth, unless = Option::is_some)]
     #[key(read = read_listen, print = print_listen, schema = of_type("string"))]
     pub listen: Option<SocketAddr>,
+    /// Names at which the local cloud serves the fleet over HTTPS. Each belongs to one fleet of the
+    /// farm. Only for `provider: local`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[key(DOMAIN_NAMES)]
+    #[since(Feature::Domains)]
+    pub domains: Vec<String>,
     /// Service that each instance provides. Omit it if the instances serve no port. Default: with
-    /// `listen`, the port that the version's container exposes.
+    /// `listen` or `domains`, the port that the version's container exposes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[since(Feature::ServiceHealth, unless = Option::is_some)]
     pub serve: Option<ServeSpec>,
@@ -169,26 +178,28 @@ fn check_policy_gates(
 const NO_HTTP_PORT: &str =
     "an `http` gate needs a port, but the fleet has neither `serve` nor `health.http`";
 
-/// A fleet with `listen` always has a port: a version that exposes none is refused.
+/// A fleet that receives traffic always has a port: a version that exposes none is refused.
 fn lacks_http_port(
-    listen: &Option<SocketAddr>,
+    receives_traffic: bool,
     serve: &Option<ServeSpec>,
     health: &HealthSpec,
     gates: &[RolloutGate],
 ) -> bool {
     let is_http = |gate: &RolloutGate| matches!(gate, RolloutGate::Http(_));
-    listen.is_none() && serve.is_none() && health.http.is_none() && gates.iter().any(is_http)
+    !receives_traffic && serve.is_none() && health.http.is_none() && gates.iter().any(is_http)
 }
 
 fn check_http_gates(
     reader: &mut DocumentReader,
     fleet: &YamlNode,
     listen: &Option<SocketAddr>,
+    domains: &[String],
     serve: &Option<ServeSpec>,
     health: &HealthSpec,
     rollout: &Option<Box<FleetPolicy>>,
 ) {
-    if matches!(rollout, Some(policy) if lacks_http_port(listen, serve, health, &policy.gates)) {
+    let is_served = listen.is_some() || !domains.is_empty();
+    if matches!(rollout, Some(policy) if lacks_http_port(is_served, serve, health, &policy.gates)) {
         let (place, hint) = (fleet.place_of("rollout"), "remove the gate, or add `serve`");
         reader.error_hint(DiagnosticCode::Contradiction, place, NO_HTTP_PORT, hint);
     }
@@ -403,6 +414,11 @@ fn check_worker_names(
 }
 
 impl FleetSpec {
+    /// Whether it has a load balancer.
+    pub fn receives_traffic(&self) -> bool {
+        self.listen.is_some() || !self.domains.is_empty()
+    }
+
     /// The port of `serve`.
     pub fn served_port(&self) -> Option<u16> {
         self.serve.map(|serve| serve.port)
@@ -439,7 +455,7 @@ impl FleetSpec {
 
     /// Why one of these gates can never have a result on this fleet.
     pub fn unmeasurable_gate(&self, gates: &[RolloutGate]) -> Option<String> {
-        if lacks_http_port(&self.listen, &self.serve, &self.health, gates) {
+        if lacks_http_port(self.receives_traffic(), &self.serve, &self.health, gates) {
             let name = &self.name;
             return Some(format!("fleet `{name}`: {NO_HTTP_PORT}; remove the gate"));
         }

@@ -28,7 +28,7 @@ macro_rules! classify {
 
 classify! {
     Release: settings services serve health metrics local;
-    Capacity: provider sets listen azure workers scale;
+    Capacity: provider sets listen domains azure workers scale;
     Policy: name team channel drain drift rollout hooks jobs;
 }
 

@@ -426,14 +426,3 @@ fn exec_command(command: &[&str], env: &[(&str, &str)]) -> SyscallError {
         .map(|(name, value)| (name.to_string(), value.to_string()));
     proc::exec(&program, &command, &env.collect::<Vec<_>>())
 }
-
-/// Closes the supervisor's descriptors in a child that never returns to their owners.
-pub(super) fn close_all_except<'a>(kept: impl Iterator<Item = &'a OwnedFd>) {
-    let mut bounds = vec![2, u32::MAX];
-    bounds.extend(kept.map(|fd| fd.as_raw_fd().unsigned_abs()));
-    bounds.sort_unstable();
-    for gap in bounds.windows(2) {
-        // SAFETY: the caller uses and drops none of these descriptors afterwards.
-        unsafe { libc::syscall(libc::SYS_close_range, gap[0] + 1, gap[1] - 1, 0) };
-    }
-}

@@ -69,6 +69,17 @@ pub fn close_on_exec_from(first: u32) -> Result<(), SyscallError> {
     }
 }
 
+/// Closes the parent's descriptors in a child that never returns to their owners.
+pub(crate) fn close_all_except<'a>(kept: impl Iterator<Item = &'a OwnedFd>) {
+    let mut bounds = vec![2, u32::MAX];
+    bounds.extend(kept.map(|fd| fd.as_raw_fd().unsigned_abs()));
+    bounds.sort_unstable();
+    for gap in bounds.windows(2) {
+        // SAFETY: the caller uses and drops none of these descriptors afterwards.
+        unsafe { libc::syscall(libc::SYS_close_range, gap[0] + 1, gap[1] - 1, 0) };
+    }
+}
+
 /// Returns the original stdin (close-on-exec) and replaces it with `/dev/null`.
 pub fn take_stdin() -> Result<OwnedFd, SyscallError> {
     // SAFETY: descriptor 0 is open (checked by the duplication failing otherwise) and owned by this

@@ -27,6 +27,10 @@ use super::policy::ProxyDestination;
 use super::{MAX_CONNECTIONS, ProxyState};
 use crate::isolate::wire;
 
+/// Open connections of one sandbox. Further ones are refused, so that it cannot use up our
+/// descriptors.
+const OPEN_MAX: usize = 4096;
+
 /// Keeps one connection in progress. Both sockets belong to the sandbox's network.
 #[derive(Debug)]
 pub(crate) struct ConnectionGate {
@@ -108,6 +112,7 @@ impl ProxyState {
         let tasks = self.tasks.clone();
         let serving = async move {
             let room = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+            let slots = Arc::new(Semaphore::new(OPEN_MAX));
             let receive = |channel: &OwnedFd| wire::recv::<DirectConnection>(channel);
             while let Ok(permit) = room.clone().acquire_owned().await
                 && let Some((connection, fds)) =
@@ -115,6 +120,10 @@ impl ProxyState {
             {
                 // Descriptors get lost if this process has too many. The connection is then refused.
                 let Ok([listener, peer]) = <[OwnedFd; 2]>::try_from(fds) else {
+                    continue;
+                };
+                let Ok(slot) = slots.clone().try_acquire_owned() else {
+                    self.failed.fetch_add(1, Ordering::Relaxed);
                     continue;
                 };
                 let relay =
@@ -125,6 +134,7 @@ impl ProxyState {
                         if let Err(error) = relay.await {
                             debug!(%error, "a step's connection failed");
                         }
+                        drop(slot);
                     });
             }
             Ok::<(), io::Error>(())

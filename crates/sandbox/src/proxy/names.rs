@@ -2,6 +2,7 @@
 //!
 //! Exceptions from the policy and a company's proxy go by name, so no two names share an address.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,7 +15,7 @@ use super::EgressProxy;
 
 /// Lookups of one sandbox at a time; further queries wait.
 const LOOKUPS_MAX: usize = 16;
-/// Maximum DNS names per sandbox; further ones do not exist.
+/// The names that a sandbox remembers; a further one displaces the one unused for longest.
 const NAMES_MAX: usize = 16_384;
 /// Maximum size of a DNS query.
 const QUESTION_MAX: usize = 512;
@@ -26,7 +27,7 @@ const TYPE_A: [u8; 2] = [0, 1];
 /// The response code for a name that does not exist.
 const NO_SUCH_NAME: u8 = 3;
 
-/// The names queried so far, with their addresses.
+/// The names queried so far, with their addresses. The most recent is last.
 #[derive(Debug, Default)]
 pub(super) struct ResolvedNames(Mutex<Vec<(String, Ipv4Addr)>>);
 
@@ -39,15 +40,17 @@ impl ResolvedNames {
         network: Ipv4Addr,
     ) -> Option<Ipv4Addr> {
         let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, address)) = names.iter().find(|(known, _)| known == name) {
-            return Some(*address);
+        if let Some(place) = names.iter().position(|(known, _)| known == name) {
+            names[place..].rotate_left(1);
+            return names.last().map(|(_, address)| *address);
         }
-        let place = u32::try_from(names.len())
-            .ok()
-            .filter(|_| names.len() < NAMES_MAX)?;
-        let invented = (u32::from(network) + 1 + place..).map(Ipv4Addr::from);
+        let taken: BTreeSet<Ipv4Addr> = names.iter().map(|(_, address)| *address).collect();
+        let invented = (u32::from(network) + 1..).map(Ipv4Addr::from);
         let mut candidates = real.iter().copied().chain(invented);
-        let address = candidates.find(|address| names.iter().all(|(_, taken)| taken != address))?;
+        let address = candidates.find(|address| !taken.contains(address))?;
+        if names.len() == NAMES_MAX {
+            names.remove(0);
+        }
         names.push((name.to_owned(), address));
         Some(address)
     }
@@ -170,6 +173,19 @@ mod tests {
         assert_eq!(names.name_of(other.into()).as_deref(), Some("example.com"));
         assert_eq!(names.name_of(NETWORK.into()), None);
         assert_eq!(names.name_of(Ipv4Addr::new(10, 1, 1, 1).into()), None);
+    }
+
+    #[test]
+    fn a_full_table_forgets_the_name_unused_for_longest() {
+        let entry = |n: u32| (format!("{n}.example"), Ipv4Addr::from(n));
+        let full = (0..u32::try_from(NAMES_MAX).unwrap()).map(entry).collect();
+        let names = ResolvedNames(Mutex::new(full));
+        names.address("0.example", &[], NETWORK).unwrap();
+        let new = names.address("new.example", &[], NETWORK).unwrap();
+        let name_of = |address: Ipv4Addr| names.name_of(address.into());
+        assert_eq!(name_of(new).as_deref(), Some("new.example"));
+        assert_eq!(name_of(0.into()).as_deref(), Some("0.example"));
+        assert_eq!(name_of(1.into()), None);
     }
 
     #[test]

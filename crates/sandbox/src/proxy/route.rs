@@ -86,7 +86,11 @@ impl ProxyState {
             return Some(Ipv4Addr::LOCALHOST);
         }
         let destination = ProxyDestination { host, port: 0 };
-        let (host, resolved) = (&destination.host, self.resolve(&destination).await);
+        let host = &destination.host;
+        let resolved = match &self.permits {
+            Some(permits) => self.permitted_addresses(permits, &destination).await,
+            None => self.resolve(&destination).await,
+        };
         let is_exception = self
             .policy
             .allow
@@ -161,6 +165,10 @@ impl ProxyState {
         destination: &ProxyDestination,
         is_tunnel: bool,
     ) -> Result<Route<'_>, DialError> {
+        if let Some(permits) = &self.permits {
+            let addresses = self.permitted_addresses(permits, destination).await;
+            return addresses.map(Route::Direct);
+        }
         let (host, port) = (destination.host.as_str(), destination.port);
         let select = |resolved: &[IpAddr]| {
             self.upstream
@@ -197,7 +205,10 @@ impl ProxyState {
         Ok(select(&resolved).map_or(Route::Direct(addresses), Route::Upstream))
     }
 
-    async fn resolve(&self, destination: &ProxyDestination) -> Result<Vec<SocketAddr>, DialError> {
+    pub(super) async fn resolve(
+        &self,
+        destination: &ProxyDestination,
+    ) -> Result<Vec<SocketAddr>, DialError> {
         let lookup = lookup_host((destination.host.as_str(), destination.port));
         match with_timeout(&*self.clock, DIAL_TIMEOUT, lookup).await {
             Ok(Ok(addresses)) => Ok(addresses.collect()),
@@ -220,7 +231,7 @@ impl ProxyState {
         Ok(Box::new(stream))
     }
 
-    fn check_address(&self, address: IpAddr) -> Option<EgressRefusal> {
+    pub(super) fn check_address(&self, address: IpAddr) -> Option<EgressRefusal> {
         self.policy
             .refuses(address)
             .or_else(|| is_own(address).then_some(EgressRefusal::OwnAddress))

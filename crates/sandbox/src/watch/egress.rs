@@ -6,21 +6,66 @@
 use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
+use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 use rustix::io::Errno;
 use rustix::net::{SocketType, sockopt};
-use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+use rustix::process::{
+    DumpableBehavior, Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open,
+    set_dumpable_behavior,
+};
 
+use super::filter::install_egress_listener;
 use super::ports::socket_address;
 use super::process::{WatchedProcess, read_memory};
 use super::reply::{SyscallReply, receive_call};
+use crate::isolate::proc::{self, ForkSide};
+use crate::isolate::{SyscallContext, SyscallError, wire};
+use crate::message::FromInside;
 use crate::proxy::DNS_PORT;
 use crate::proxy::direct::{ConnectionGate, DirectConnection};
 
 /// The address of `systemd-resolved`, which does not run in a step.
 const STUB_RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
+
+/// Redirects the connections of this process, which becomes an image's init, and of its descendants.
+/// A child answers their calls until the system's shutdown ends it.
+pub(crate) fn redirect_own_connections(gates: OwnedFd) -> Result<(), SyscallError> {
+    let (ours, theirs) = wire::socket_pair().named("socketpair")?;
+    if let ForkSide::Child = proc::fork(0)? {
+        // The monitor learns of the start when the last copy of its socket closes.
+        proc::close_all_except([&gates, &theirs].into_iter());
+        // This process keeps the capabilities that the init loses, so the system's root must not reach
+        // into it.
+        let is_closed = set_dumpable_behavior(DumpableBehavior::NotDumpable).is_ok();
+        // The init takes the console, which hangs up those in its session.
+        let _ = rustix::process::setsid();
+        if is_closed
+            && let Ok(Some((FromInside::Watch, fds))) = wire::recv(&theirs)
+            && let [listener] = &fds[..]
+        {
+            serve_calls(listener.as_fd(), gates.as_fd());
+        }
+        proc::exit(0);
+    }
+    let listener = install_egress_listener().named("watch the instance's connections")?;
+    wire::send(&ours, &FromInside::Watch, &[listener.as_fd()]).named("hand over the watch")
+}
+
+fn serve_calls(listener: BorrowedFd<'_>, gates: BorrowedFd<'_>) {
+    loop {
+        let mut waiting = [PollFd::from_borrowed_fd(listener, PollFlags::IN)];
+        match poll(&mut waiting, None) {
+            Ok(_) if waiting[0].revents().contains(PollFlags::IN) => {
+                handle_service_call(listener, gates);
+            }
+            Err(Errno::INTR) => {}
+            _ => return,
+        }
+    }
+}
 
 /// Answers one call of a booted system's services. Their failures are not the step's, so nothing
 /// else is recorded.

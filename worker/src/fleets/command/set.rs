@@ -24,6 +24,7 @@ pub(super) fn command_set_spec(
 ) -> Option<SetSpec> {
     let mut fleet = order.fleet.clone();
     (fleet.listen, fleet.serve) = (None, None);
+    fleet.domains.clear();
     (fleet.health.http, fleet.health.tcp) = (None, None);
     if let Some(azure) = &mut fleet.azure {
         make_temporary(azure);

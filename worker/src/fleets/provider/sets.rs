@@ -1,6 +1,7 @@
 //! Describes a fleet's scale sets to its provider.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use oast_guest_protocol::{HEALTH_PATH, HEALTH_PORT};
@@ -14,6 +15,9 @@ use super::{HealthCheck, ImageRef, InstanceChecks, SetSpec};
 
 /// The length of the hash that ends a long name.
 pub(crate) const HASH_LETTERS: usize = 16;
+
+/// Where the load balancer of a fleet listens that has only domains.
+const ANY_LOOPBACK_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// The cloud's name of a fleet's set.
 pub fn cloud_set(fleet: &FleetSpec, set: &ScaleSet) -> String {
@@ -41,10 +45,12 @@ pub fn set_spec(fleet: &FleetSpec, set: &ScaleSet, model: Option<ImageRef>) -> S
         HealthProbe::Tcp(port) => (port, "", 200, ProbeOptions::default()),
         HealthProbe::Daemon => (HEALTH_PORT, HEALTH_PATH, 200, ProbeOptions::default()),
     };
+    let behind_proxy = fleet.receives_traffic().then_some(ANY_LOOPBACK_PORT);
     SetSpec {
         name: cloud_set(fleet, set),
         fleet: fleet.name.to_string(),
-        listen: fleet.listen,
+        listen: fleet.listen.or(behind_proxy),
+        domains: fleet.domains.clone(),
         service_port,
         health: HealthCheck {
             port: (port != service_port).then_some(port),

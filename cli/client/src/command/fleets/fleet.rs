@@ -159,7 +159,7 @@ pub async fn list_fleets(connect: &ConnectArgs, output: OutputArgs) -> anyhow::R
                     health_summary(fleet),
                     dash_if_empty(&fleet.target),
                     rollout_state(fleet),
-                    dash_if_empty(&fleet.listen),
+                    addresses(fleet).next().unwrap_or_else(|| "-".to_owned()),
                     match &fleet.status {
                         Some(status) if status.level != "active" && !status.reason.is_empty() => {
                             status.reason.clone()
@@ -266,6 +266,11 @@ async fn watch_fleet(
     } else {
         ProcessExit::Ok
     })
+}
+
+fn addresses(fleet: &json::Fleet) -> impl Iterator<Item = String> {
+    let urls = fleet.domains.iter().map(|name| format!("https://{name}"));
+    urls.chain(Some(fleet.listen.clone()).filter(|address| !address.is_empty()))
 }
 
 fn health_summary(fleet: &json::Fleet) -> String {
@@ -418,7 +423,7 @@ fn format_fleet_details(fleet: &json::Fleet, rollback: &str, retry: Option<Strin
         ("Reason", reason),
         ("Team", fleet.team.clone()),
         ("Provider", fleet.provider.clone()),
-        ("Address", fleet.listen.clone()),
+        ("Address", Vec::from_iter(addresses(fleet)).join(", ")),
         ("Healthy", health_summary(fleet)),
         ("Size", scaling::size_summary(fleet)),
         ("Target", label(&fleet.target, fleet.target_revision)),

@@ -57,7 +57,7 @@ impl Ledger {
         fleet: &FleetSpec,
         version: &VersionRef,
     ) -> Option<ReasonCode> {
-        if fleet.listen.is_none() || fleet.serve.is_some() {
+        if !fleet.receives_traffic() || fleet.serve.is_some() {
             return None;
         }
         let ports = self.exposed_ports(fleet, version);
@@ -133,7 +133,7 @@ impl Ledger {
         mut spec: FleetSpec,
         versions: &[&VersionRef],
     ) -> FleetSpec {
-        if spec.listen.is_some()
+        if spec.receives_traffic()
             && spec.serve.is_none()
             && let Some(version) = versions.first()
             && let [port] = self.exposed_ports(&spec, version)[..]

@@ -33,6 +33,7 @@ pub(super) fn wire_spec(spec: &SetSpec) -> wire::ScaleSetSpec {
         name: spec.name.clone(),
         fleet: spec.fleet.clone(),
         listen: spec.listen.map(|at| at.to_string()).unwrap_or_default(),
+        domains: spec.domains.clone(),
         service_port: u32::from(spec.service_port),
         health: Some(wire::HealthCheck {
             path: spec.health.path.clone(),

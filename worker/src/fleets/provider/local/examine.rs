@@ -21,11 +21,18 @@ pub(super) async fn examine_fleet(
     fleet: &FleetSpec,
 ) -> Option<FleetExamination> {
     let is_exposed = fleet.listen.is_some_and(|at| !at.ip().is_loopback());
-    let needs_permit = fleet.local.is_some() || is_exposed;
+    let has_domains = !fleet.domains.is_empty();
+    let needs_permit = fleet.local.is_some() || is_exposed || has_domains;
     // The settings in question are the same for all of a fleet's sets.
     let spec = Some(wire_spec(&set_spec(fleet, fleet.sets.first()?, None)));
     let call = request_with_timeout(wire::ExamineSetRequest { spec }, CALL);
     let findings = match provider.client.clone().examine_set(call).await {
+        Ok(answer) if has_domains && !answer.get_ref().knows_domains => {
+            vec![FleetFinding::blocker(
+                "the local cloud is too old to support `domains`",
+                "upgrade and restart the local cloud",
+            )]
+        }
         Ok(answer) => findings_of(answer.into_inner()),
         // Any cloud can run such a fleet, and the watch reports one that does not respond.
         Err(_) if !needs_permit => Vec::new(),
@@ -56,8 +63,14 @@ fn findings_of(answer: wire::ExamineSetResponse) -> Vec<FleetFinding> {
         only_with_daemon: true,
         ..warning(one)
     });
+    let outages = answer.domain_outages.into_iter().map(|one| FleetFinding {
+        is_outage: true,
+        ..warning(one)
+    });
     blockers
+        .chain(outages)
         .chain(daemon)
         .chain(answer.address_obstacle.map(warning))
+        .chain(answer.domain_warnings.into_iter().map(warning))
         .collect()
 }

@@ -41,6 +41,11 @@ pub(crate) struct Farm {
 }
 
 pub(crate) async fn farm(dir: &Utf8PathBuf) -> Farm {
+    farm_after_outage(dir, 0).await
+}
+
+/// A cloud whose first boots find no layers.
+async fn farm_after_outage(dir: &Utf8PathBuf, failing_boots: u32) -> Farm {
     let clock = SystemClock::shared();
     let tasks = TaskRegistry::new(clock.clone(), CancellationToken::new());
     let process = ProcessContext {
@@ -58,11 +63,14 @@ pub(crate) async fn farm(dir: &Utf8PathBuf) -> Farm {
         token_file,
         permit: AddressPermits {
             connect: vec!["127.0.0.1:6432".parse().unwrap()],
-            listen: Vec::new(),
+            ..AddressPermits::default()
         },
         ..LocalCloudConfig::default()
     };
-    let fake = Fake::new(&tasks);
+    let fake = Fake {
+        store_outage: Arc::new(failing_boots.into()),
+        ..Fake::new(&tasks)
+    };
     let cloud = start_local_cloud(&config, || Ok(Arc::new(fake.clone())), &process)
         .await
         .unwrap();
@@ -147,6 +155,7 @@ fn spec(name: &str) -> SetSpec {
         region: None,
         azure: None,
         local: None,
+        domains: Vec::new(),
     }
 }
 
@@ -426,6 +435,61 @@ async fn two_sets_of_a_fleet_share_one_address_and_two_fleets_do_not() {
         "{err}"
     );
     farm.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_domain_has_one_balancer_and_follows_the_fleet_that_got_it_last() {
+    let (_keep, dir) = dir();
+    let farm = farm(&dir).await;
+    let ensure = async |fleet: &str, set: &str, domains: &[&str]| {
+        let spec = SetSpec {
+            fleet: fleet.to_owned(),
+            domains: domains.iter().map(|domain| (*domain).to_owned()).collect(),
+            ..spec(set)
+        };
+        let operation = format!("{set}-{}", domains.len());
+        let set = farm.provider.ensure_set(&operation, &spec).await;
+        set.map(|set| set.address.unwrap())
+    };
+    let both = ["a.example", "b.example"];
+    let shared = ensure("prod", "one", &both).await.unwrap();
+    assert_eq!(ensure("prod", "two", &both).await.unwrap(), shared);
+    assert_ne!(ensure("test", "x", &both[1..]).await.unwrap(), shared);
+    let sets = farm.cloud.handle.sets().await.unwrap().into_iter();
+    let domains: Vec<Vec<String>> = sets.map(|set| set.spec.domains).collect();
+    assert_eq!(domains, [["a.example"], ["a.example"], ["b.example"]]);
+    assert!(ensure("test", "y", &["a.example {"]).await.is_err());
+    farm.end().await;
+
+    // Another program has the port after a reboot.
+    let _squatter = std::net::TcpListener::bind(shared).unwrap();
+    let farm = self::farm(&dir).await;
+    let sets = farm.cloud.handle.sets().await.unwrap();
+    assert!(sets[0].address.is_some_and(|moved| moved != shared));
+    assert_eq!(sets[0].address, sets[1].address);
+    farm.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_restart_the_cloud_itself_tries_again_until_the_store_is_back() {
+    let (_keep, dir) = dir();
+    let before = farm(&dir).await;
+    before
+        .provider
+        .ensure_set("set", &spec("web"))
+        .await
+        .unwrap();
+    before
+        .provider
+        .create(&target("create", "0"), &image("1"))
+        .await
+        .unwrap();
+    before.serving(1).await;
+    before.end().await;
+    let after = farm_after_outage(&dir, 2).await;
+    let fleet = after.serving(1).await;
+    assert!(!fleet.sets[0].instances[0].note.contains("not mounted"));
+    after.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

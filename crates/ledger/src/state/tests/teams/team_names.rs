@@ -60,6 +60,30 @@ fn refusal(answer: Answer) -> String {
     answer.expect_err("a refusal").to_string()
 }
 
+#[test]
+fn a_domain_belongs_to_one_fleet_until_that_gives_it_up() {
+    let mut world = three_teams(Feature::Domains.cluster_version());
+    let mut declare = |team: &str, fleet: &str, domains: &[&str]| {
+        let spec = resource::FleetSpec {
+            name: name(fleet),
+            listen: None,
+            domains: domains.iter().map(|domain| (*domain).to_owned()).collect(),
+            ..fleet_of(team, 0)
+        };
+        apply(&mut world, of(team), Resource::Fleet(spec))
+    };
+    declare("ads", "site", &["a.example"]).expect("it is free");
+    declare("ads", "site", &["a.example", "b.example"]).expect("it is its own");
+    let theft = refusal(declare("ops", "site", &["c.example", "b.example"]));
+    assert!(
+        theft.starts_with("a fleet of another team has the domain b.example"),
+        "{theft}"
+    );
+    assert!(refusal(declare("ads", "other", &["a.example"])).contains("site` has the domain"));
+    declare("ads", "site", &["a.example"]).expect("it gives one up");
+    declare("ops", "site", &["b.example"]).expect("it is free again");
+}
+
 /// Starts a team's run and reports its pipeline.
 fn report_pipeline(world: &mut World, team: &str, text: &str) -> RunId {
     world.team = name(team);

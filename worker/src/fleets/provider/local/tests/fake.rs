@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::BoxFuture;
@@ -24,7 +26,9 @@ pub struct Fake {
     pub journal: Journal,
     /// Every boot that was prepared.
     pub boots: Arc<Mutex<Vec<BootSpec>>>,
-    crashes: Arc<Mutex<BTreeMap<String, CancellationToken>>>,
+    /// How many further boots find no layers.
+    pub store_outage: Arc<AtomicU32>,
+    pub crashes: Arc<Mutex<BTreeMap<String, CancellationToken>>>,
 }
 
 impl Fake {
@@ -33,6 +37,7 @@ impl Fake {
             tasks: tasks.clone(),
             journal: Journal::default(),
             boots: Arc::default(),
+            store_outage: Arc::default(),
             crashes: Arc::default(),
         }
     }
@@ -60,6 +65,15 @@ impl InstanceRuntime for Fake {
         Box::pin(async move {
             if spec.image.version == "unbootable" {
                 return Err(BootError::Refused("this image does not boot".to_owned()));
+            }
+            let count_down = |left: u32| left.checked_sub(1);
+            if self
+                .store_outage
+                .fetch_update(SeqCst, SeqCst, count_down)
+                .is_ok()
+            {
+                let (image, reason) = (spec.image.name, "the store is not mounted".to_owned());
+                return Err(BootError::Layers { image, reason });
             }
             self.note("prepare", &spec);
             self.boots.lock().unwrap().push(spec.clone());
