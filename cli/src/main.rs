@@ -22,7 +22,7 @@ use oast_client::{InternalCommand, TopCommand, dispatch_command};
 use oast_daemon::exit::ProcessExit;
 use oast_sandbox::{isolate, preflight};
 
-use crate::command::farm::operator::{backup, private, recover, snapshot, token};
+use crate::command::farm::operator::{backup, install, private, recover, snapshot, token};
 use crate::command::fleets::adopt;
 use crate::command::workers::join;
 
@@ -72,6 +72,7 @@ fn dispatch_on_host(command: TopCommand) -> anyhow::Result<ProcessExit> {
         TopCommand::Operator(args) => {
             let (connect, output) = (&args.connect, args.output);
             match &args.command {
+                OperatorCommand::Install(args) => block_on(install::run(args, output)),
                 OperatorCommand::Backup(what) => block_on(backup::run(what, connect, output)),
                 OperatorCommand::Snapshot(what) => block_on(snapshot::run(what, connect, output)),
                 OperatorCommand::Recover(args) => block_on(async { recover::run(args, output) }),

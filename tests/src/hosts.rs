@@ -30,6 +30,8 @@ const BOOT: Duration = Duration::from_secs(90);
 #[derive(Debug)]
 pub struct Hosts {
     folder: tempfile::TempDir,
+    /// The image's files.
+    root: PathBuf,
     hosts: Vec<Host>,
     _turn: fs::File,
 }
@@ -45,6 +47,7 @@ fn lock(name: &str) -> Result<fs::File> {
 struct Host {
     name: String,
     container: Child,
+    sees_share: bool,
     /// Its process 1, as this machine sees it.
     init: u32,
 }
@@ -109,10 +112,24 @@ impl Hosts {
     /// # Errors
     /// One does not boot.
     pub fn boot(image: &HostImage, names: &[&str], shared: &[&str]) -> Result<Hosts> {
+        Hosts::boot_lasting(image, names, shared, &[])
+    }
+
+    /// The same, where the files of the `lasting` hosts outlast a [reboot](Hosts::reboot).
+    ///
+    /// # Errors
+    /// One does not boot.
+    pub fn boot_lasting(
+        image: &HostImage,
+        names: &[&str],
+        shared: &[&str],
+        lasting: &[&str],
+    ) -> Result<Hosts> {
         let turn = lock("network")?;
         let folder = tempfile::Builder::new().prefix("oast-hosts-").tempdir()?;
         let mut hosts = Hosts {
             folder,
+            root: image.root.clone(),
             hosts: Vec::new(),
             _turn: turn,
         };
@@ -121,7 +138,6 @@ impl Hosts {
         run("ip", &["link", "add", BRIDGE, "type", "bridge"])?;
         run("ip", &["addr", "add", "10.77.0.1/24", "dev", BRIDGE])?;
         run("ip", &["link", "set", BRIDGE, "up"])?;
-        let share = hosts.folder_of("shared")?;
         for (place, name) in names.iter().enumerate() {
             let network = format!("oast-{name}");
             let link = format!("oh{place}");
@@ -141,49 +157,79 @@ impl Hosts {
             for device in ["lo", "eth0"] {
                 run("ip", &["-n", &network, "link", "set", device, "up"])?;
             }
-            let data = hosts.folder_of(name)?;
-            let log = fs::File::create(hosts.folder.path().join(format!("{name}.log")))?;
-            let mut container = nspawn(name);
-            container
-                .arg("--directory")
-                .arg(&image.root)
-                // Written to memory; the farm's own files to the disk.
-                .args([
-                    "--volatile=overlay",
-                    "--boot",
-                    "--register=no",
-                    "--keep-unit",
-                ])
-                .arg(format!("--machine={name}"))
-                .arg(format!("--network-namespace-path=/run/netns/{network}"))
-                // As on a machine of its own: steps make namespaces in it.
-                .args([
-                    "--capability=all",
-                    "--drop-capability=CAP_SYS_TIME,CAP_SYS_MODULE",
-                    "--system-call-filter=add_key keyctl bpf @mount",
-                ])
-                .env("SYSTEMD_NSPAWN_API_VFS_WRITABLE", "yes")
-                .arg(format!("--bind={}:/var/lib/oast", data.display()));
-            if shared.contains(name) {
-                container.arg(format!("--bind={}:/var/lib/oast/shared", share.display()));
-            }
-            let container = container
-                // An argument of systemd, which passes it to every unit.
-                .arg(format!("systemd.setenv={}", no_public_archives()))
-                .stdin(Stdio::null())
-                .stdout(log.try_clone()?)
-                .stderr(log)
-                .spawn()
-                .context("start systemd-nspawn")?;
+            let (sees_share, keeps_root) = (shared.contains(name), lasting.contains(name));
+            let container = hosts.start_container(name, sees_share, keeps_root)?;
             hosts.hosts.push(Host {
                 name: (*name).to_owned(),
                 container,
+                sees_share,
                 init: 0,
             });
         }
         hosts.up()?;
         hosts.acquaint(names)?;
         Ok(hosts)
+    }
+
+    fn start_container(&self, name: &str, sees_share: bool, keeps_root: bool) -> Result<Child> {
+        let data = self.folder_of(name)?;
+        let log = fs::File::create(self.folder.path().join(format!("{name}.log")))?;
+        let mut container = nspawn(name);
+        if keeps_root {
+            let own = self.folder.path().join(format!("{name}.root"));
+            if !own.exists() {
+                let (from, to) = (self.root.display().to_string(), own.display().to_string());
+                run("cp", &["-a", &from, &to])?;
+            }
+            container.arg("--directory").arg(own);
+        } else {
+            // Written to memory; the farm's own files to the disk.
+            container
+                .arg("--directory")
+                .arg(&self.root)
+                .arg("--volatile=overlay");
+        }
+        container
+            .args(["--boot", "--register=no", "--keep-unit"])
+            .arg(format!("--machine={name}"))
+            .arg(format!("--network-namespace-path=/run/netns/oast-{name}"))
+            // As on a machine of its own: steps make namespaces in it.
+            .args([
+                "--capability=all",
+                "--drop-capability=CAP_SYS_TIME,CAP_SYS_MODULE",
+                "--system-call-filter=add_key keyctl bpf pidfd_getfd @mount",
+            ])
+            .env("SYSTEMD_NSPAWN_API_VFS_WRITABLE", "yes")
+            .arg(format!("--bind={}:/var/lib/oast", data.display()));
+        if sees_share {
+            let share = self.folder_of("shared")?;
+            container.arg(format!("--bind={}:/var/lib/oast/shared", share.display()));
+        }
+        container
+            // An argument of systemd, which passes it to every unit.
+            .arg(format!("systemd.setenv={}", no_public_archives()))
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()
+            .context("start systemd-nspawn")
+    }
+
+    /// Kills everything on a lasting host, and boots it again.
+    ///
+    /// # Errors
+    /// It does not boot.
+    pub fn reboot(&mut self, name: &str) -> Result<()> {
+        run("kill", &["-KILL", &self.init(name)?.to_string()])?;
+        let place = self.hosts.iter().position(|host| host.name == name);
+        let place = place.context("no such host")?;
+        self.hosts[place].container.wait()?;
+        for group in control_groups(name) {
+            run("find", &[&group, "-type", "d", "-delete"])?;
+        }
+        let container = self.start_container(name, self.hosts[place].sees_share, true)?;
+        self.hosts[place].container = container;
+        self.up()
     }
 
     /// Lets a host reach Debian's archive through the bridge. Hosts have no other way out.

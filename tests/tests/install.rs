@@ -9,20 +9,20 @@ use oast_tests::need;
 mod examples;
 mod fresh;
 mod mistakes;
-mod page;
+pub(crate) mod page;
 mod runbooks;
 mod template;
 
 /// The host image, and the package and binary under test.
-struct InstallMedia {
-    image: HostImage,
-    package: PathBuf,
+pub(crate) struct InstallMedia {
+    pub(crate) image: HostImage,
+    pub(crate) package: PathBuf,
     oast: PathBuf,
 }
 
 impl InstallMedia {
     /// None if this machine cannot run the test.
-    async fn provide(test: &str) -> Result<Option<InstallMedia>> {
+    pub(crate) async fn provide(test: &str) -> Result<Option<InstallMedia>> {
         let package = std::env::var_os("OAST_PACKAGE").map(PathBuf::from);
         let what = "OAST_PACKAGE, the Debian package: `cargo xtask test install` makes it";
         let possible = need::have(package.is_some(), what, test) && hosts::possible(test);
@@ -47,7 +47,7 @@ impl InstallMedia {
 }
 
 /// Runs a script that must fail and print every expected text.
-fn fails(hosts: &Hosts, host: &str, script: &str, expected: &[&str]) -> Result<()> {
+pub(crate) fn fails(hosts: &Hosts, host: &str, script: &str, expected: &[&str]) -> Result<()> {
     let output = hosts
         .on(host, &format!("! ({script}) 2>&1"))
         .context("it should have failed")?;

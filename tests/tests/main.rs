@@ -28,6 +28,7 @@ mod members;
 mod membership;
 mod no_space;
 mod notifications;
+mod one_host;
 mod opentofu;
 mod operations;
 mod overlapping;

@@ -28,8 +28,12 @@ build {
 }
 "#;
 
-/// These start a farm, so the suites `quickstart`, `watched` and `examples` run them.
-const RUN_ELSEWHERE: [&str; 2] = ["oast quickstart", "oast quickstart --no-demo"];
+/// These start a farm, so the suites `quickstart`, `watched`, `examples` and `install` run them.
+const RUN_ELSEWHERE: [&str; 3] = [
+    "oast quickstart",
+    "oast quickstart --no-demo",
+    "oast operator install --host farm.example.com",
+];
 /// These run until the user ends them.
 const ENDLESS: [&str; 2] = ["oast watch --all", "oast bake shell"];
 
@@ -76,6 +80,7 @@ const EXPECTED_FAILURES: &[(&str, &str)] = &[
     ("login", "NO_SIGN_IN"),
     ("logout", "FORBIDDEN"),
     ("operator init", "no member certificates"),
+    ("operator pki renew", "127.0.0.1"),
     ("operator token recover", "coordinator.toml"),
     ("operator user release", "NOT_FOUND"),
     ("operator raft promote", "NOT_READY"),

@@ -18,7 +18,7 @@ const JOIN: &str = "Join a worker";
 const BAKE: &str = "Bake an image";
 
 /// The shell commands under each heading of a page.
-fn sections(page: &str) -> Vec<(String, Vec<String>)> {
+pub(crate) fn sections(page: &str) -> Vec<(String, Vec<String>)> {
     let mut sections: Vec<(String, Vec<String>)> = Vec::new();
     let mut typed = false;
     for line in page.lines() {

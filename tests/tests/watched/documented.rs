@@ -85,6 +85,14 @@ pub fn everything(farm: &Quickstart) -> Result<()> {
             // Members would contact that account, and the metadata service for its token.
             words.push("--help".to_owned());
         }
+        if words.starts_with(&["operator", "install"].map(str::to_owned)) {
+            // It would set up this machine. The suite `install` runs it.
+            words.push("--help".to_owned());
+        }
+        if command.contains("pki renew") && !command.contains("--addr") {
+            // It would contact the hosts of the pages' examples.
+            words.push("--addr=127.0.0.1:1".to_owned());
+        }
         let first = words.first().map(String::as_str).unwrap_or_default();
         if ["quickstart", "logout"].contains(&first) {
             // The farm itself, and what would end the token that the others need.

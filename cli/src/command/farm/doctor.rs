@@ -8,8 +8,10 @@ mod create;
 mod end_dates;
 mod host;
 mod keys;
+mod mirrors;
 mod restore;
 mod store;
+mod upkeep;
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -79,6 +81,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             ));
         }
         findings.extend(farm);
+        findings.extend(super::operator::install::examine_address().await);
         if let Ok(client) = args.connect.client()
             && client
                 .addresses()
@@ -104,8 +107,11 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         let is_limited = findings
             .iter()
             .any(|finding| finding.outcome == PreflightOutcome::Limited);
+        let has_farm = (findings.iter())
+            .any(|finding| finding.name == "farm" && finding.outcome == PreflightOutcome::Passed);
         let good = match (&args.azure, &args.config) {
             (None, None) if is_limited => "This machine can run a farm, within the limits above.",
+            (None, None) if has_farm => "This machine can run a farm.",
             (None, None) => "This machine can run a farm. To start one: oast quickstart",
             (Some(_), _) => "A worker with this configuration can use Azure.",
             (None, Some(_)) => "This host meets the requirements of its configuration.",
@@ -222,6 +228,7 @@ async fn check_farm(connect: &ConnectArgs) -> Vec<PreflightFinding> {
             findings.extend(check_deliveries(&client).await);
             findings.extend(keys::of_members(&client).await);
             findings.extend(backup::of_members(&client).await);
+            findings.extend(upkeep::of_members(&client).await);
             findings
         }
         Err(status) => {

@@ -1,6 +1,7 @@
-//! The commands of `oast operator` that read a member's files or the ledger.
+//! The commands of `oast operator` that use a member's host, its files or the ledger.
 
 pub mod backup;
+pub mod install;
 mod ownership;
 pub mod private;
 pub mod recover;

@@ -7,6 +7,7 @@ use crate::fail::needs_linux;
 pub mod backup;
 mod export;
 mod init;
+pub mod install;
 mod keys;
 pub mod private;
 mod raft;
@@ -38,6 +39,11 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 pub enum OperatorCommand {
+    /// Set up a whole farm on this host, with HTTPS for its fleets and daily backups (as root)
+    ///
+    /// Starts a member, a worker, the local cloud and Caddy as systemd units, and prints a sign-in
+    /// link. It overwrites no configuration, so running it again is safe.
+    Install(install::Args),
     /// Bootstrap a farm whose members are running, and become its first administrator
     Init(init::Args),
     /// Inspect and change Raft membership
@@ -102,11 +108,12 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             OperatorCommand::WorkerToken(command) => {
                 worker_token::run(command, connect, output).await
             }
-            OperatorCommand::Pki(command) => pki::run(command, output),
+            OperatorCommand::Pki(command) => pki::run(command, connect, output).await,
             OperatorCommand::Export(command) => export::run(command, connect, output).await,
             OperatorCommand::Keys(command) => keys::run(command, connect, output).await,
             OperatorCommand::Store(command) => store::run(command.clone(), connect, output).await,
             OperatorCommand::Backup(_)
+            | OperatorCommand::Install(_)
             | OperatorCommand::Snapshot(_)
             | OperatorCommand::Recover(_)
             | OperatorCommand::MovePrivate(_) => Err(needs_linux()),
