@@ -144,6 +144,8 @@ reason_codes! {
         => "the farm was restored, so fleet `{fleet}` stays as it is until `oast operator reconcile`";
     "kept_after_restore" KeptAfterRestore { fleet: FleetName }
         => "fleet `{fleet}` has kept instances that differ from the restored state, until a version is rolled out";
+    "began_during_restore" BeganDuringRestore { fleet: FleetName }
+        => "its run began before the restore of fleet `{fleet}` was decided, and the lost farm may have rolled that commit back";
     "ended_after_restore" EndedAfterRestore { by: String }
         => "it was open in a restored state, and {by} kept what runs";
     "fleet_deleted" FleetDeleted { fleet: FleetName } => "fleet `{fleet}` was deleted";

@@ -21,7 +21,7 @@ use oast_model::ids::{RunId, Seq, TaskId};
 use oast_model::names::{FleetName, SetName};
 use oast_model::principal::{AccessVerb, Principal};
 use oast_model::reason::{EndReason, ReasonCode};
-use oast_model::task::{EndStatus, Task, TaskOwner};
+use oast_model::task::{EndStatus, RunOrigin, RunRef, Task, TaskOwner};
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,9 @@ use crate::state::workers::lease;
 use crate::state::{
     ApplyContext, CommandRejection, CommandReply, FleetRecord, FleetTarget, Ledger, RolloutPhase,
 };
+
+/// The incarnation of a worker that has not connected since a restore.
+const NO_INCARNATION: u64 = 0;
 
 /// The number of instances in each of a fleet's sets.
 pub type SetSizes = BTreeMap<SetName, u32>;
@@ -114,6 +117,9 @@ impl Ledger {
         self.farm_mut().restored = Some(RestoreHold { state_at });
         let hold = |fleet: &mut FleetRecord| fleet.restore = Some(FleetRestore::Undecided);
         self.fleets.update_where(|_| true, hold);
+        // A worker that outlived the lost farm would otherwise be handed its old leases again.
+        let forget = |incarnation: &mut u64| *incarnation = NO_INCARNATION;
+        self.workers.update_where(|_| true, forget);
         let doubtful = self.cleanup_records.keys();
         let doubtful = doubtful.filter(|name| self.is_open_publication(name));
         for name in doubtful.cloned().collect::<Vec<String>>() {
@@ -178,16 +184,42 @@ impl Ledger {
             .filter(|run| self.is_in_doubt(run.0))
     }
 
-    /// Why a run must not replace what a fleet has kept. A schedule rebuilds the commit that the
-    /// restored farm knows, and the decision to keep overrules every run before it.
+    /// Why a restore keeps a run away from a fleet. A restored farm takes every head that it has lost
+    /// for a new push, and the decision to keep overrules every run before it.
     pub(crate) fn kept_from_run(&self, run: RunId, fleet: &FleetRecord) -> Option<ReasonCode> {
+        let is_early = fleet.awaits_decision() || Some(run.0) < fleet.restore_decided;
+        if is_early && run.0 > self.farm().begun {
+            let fleet = fleet.spec.name.clone();
+            return Some(ReasonCode::BeganDuringRestore { fleet });
+        }
         let Some(FleetRestore::Kept { since }) = fleet.restore else {
             return None;
         };
-        let is_scheduled = self.runs.get(&run).is_some_and(|run| run.is_scheduled());
+        let may_be_older = self
+            .runs
+            .get(&run)
+            .is_some_and(|run| self.may_be_older(run));
         fleet
             .restore_obstacle()
-            .filter(|_| run.0 < since || is_scheduled)
+            .filter(|_| run.0 < since || may_be_older)
+    }
+
+    /// Whether a run may build an older commit than the lost farm had deployed. A schedule rebuilds
+    /// what the restored state knows. A retry or a tag is safe only at a head that has been seen since.
+    fn may_be_older(&self, run: &run::Run) -> bool {
+        let RunOrigin::Git {
+            commit, reference, ..
+        } = &run.origin
+        else {
+            return run.is_scheduled() || run.retry_of.is_some();
+        };
+        let is_new_head = self.refs.iter().any(|((repository, _), head)| {
+            run.repository.as_ref() == Some(repository)
+                && head.commit == *commit
+                && head.run.is_some_and(|first| first.0 > self.farm().begun)
+        });
+        let has_any_commit = run.retry_of.is_some() || matches!(reference, RunRef::Tag { .. });
+        run.is_scheduled() || (has_any_commit && !is_new_head)
     }
 
     /// The fleets that a decision is about. One for the farm does not enforce what was kept before.
@@ -242,6 +274,9 @@ pub(crate) fn apply_decision(
             false => keep_fleet(ledger, cx, name, decision.matching.get(name), &reason),
         };
         let fleet = ledger.fleets.get_mut(name).expect("listed above");
+        if fleet.awaits_decision() {
+            fleet.restore_decided = Some(cx.seq);
+        }
         fleet.restore = restore;
         fleet.changed = cx.seq;
     }
@@ -302,11 +337,7 @@ fn end_fleet_work(
     fleet.releases.pending = None;
     let (active, last) = (fleet.active, fleet.last);
     let repairs = std::mem::take(&mut fleet.repairs);
-    let run = fleet.requested.as_ref().and_then(|queued| queued.run);
-    // A run that started after the restore knows the world as it is.
-    if run.is_none_or(|run| run.0 < ledger.farm().begun) {
-        revoke_version::drop_request(ledger, cx, name, reason);
-    }
+    revoke_version::drop_request(ledger, cx, name, reason);
     for task in repairs {
         lease::abandon_task(ledger, cx, task, reason.clone());
         ledger.tasks.remove(&task);

@@ -77,7 +77,6 @@ impl Ledger {
         let rollout = fleet.active.and_then(|id| self.rollouts.get(&id));
         let rollout = rollout.map(|open| format!("rollout {} of {}", open.id, open.new_release()));
         let queued = fleet.requested.iter();
-        let queued = queued.filter(|queued| queued.run.is_none_or(|run| run.0 < self.farm().begun));
         let queued = queued.map(|queued| format!("a queued rollout of {}", queued.version));
         let settings = fleet.releases.pending.iter();
         let settings = settings.map(|_| "a queued rollout of its settings".to_owned());

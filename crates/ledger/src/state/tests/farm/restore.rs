@@ -35,6 +35,10 @@ fn restore(world: &mut World, (ledger, at): &(Ledger, Timestamp)) {
         .ledger
         .begin_epoch(ledger.seq().next_epoch(world.now), *at);
     world.ledger.drain();
+    world.farm(Command::BeginIncarnation {
+        worker: name("w1"),
+        incarnation: 1,
+    });
 }
 
 /// Decides as the leader's API does.
@@ -80,6 +84,16 @@ fn start(world: &World, number: Option<u32>) -> Command {
         version: number.map(|number| world.version(number)),
         by_hand: ByHand::default(),
     }
+}
+
+#[test]
+fn a_worker_that_outlived_the_lost_farm_does_not_get_its_leases_back() {
+    let mut world = running(1);
+    let run = world.push("c2");
+    let token = world.lease(run);
+    let backup = back_up(&mut world);
+    restore(&mut world, &backup);
+    assert_eq!(world.ledger.assignment(token), None);
 }
 
 #[test]
@@ -201,6 +215,54 @@ fn a_fleet_that_matches_is_repaired_again_after_the_decision() {
     decide(&mut world, None, false);
     assert_eq!((serving(&world), state(&world)), (vec![1, 1, 1], "healthy"));
     assert_eq!(world.ledger.collection_obstacle(), None);
+}
+
+#[test]
+fn a_commit_that_the_lost_farm_rolled_back_does_not_return_with_the_decision() {
+    for (enforces, is_baked) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut world = running(1);
+        let backup = back_up(&mut world);
+        deploy(&mut world, "c2");
+        move_to(&mut world, 1, true);
+        world.settle();
+        restore(&mut world, &backup);
+        world.push("c2");
+        if is_baked {
+            world.settle();
+        }
+        decide(&mut world, None, enforces);
+        assert_eq!((serving(&world), state(&world)), (vec![1; 3], "healthy"));
+        assert!(world.ledger.runs().is_empty());
+        deploy(&mut world, "c3");
+        assert_eq!(serving(&world), [newest(&world); 3]);
+    }
+}
+
+#[test]
+fn a_tag_replaces_what_was_kept_only_at_a_head_from_after_the_restore() {
+    let mut world = behind();
+    deploy(&mut world, "c3");
+    decide(&mut world, None, false);
+    for (commit, expected) in [("c1", "kept"), ("c3", "healthy")] {
+        let origin = RunOrigin::Git {
+            url: "http://127.0.0.1/git/web.git".to_owned(),
+            branch: format!("tag:v-{commit}"),
+            commit: commit.to_owned(),
+            before: None,
+            credentials: None,
+            reference: oast_model::task::RunRef::Tag {
+                name: format!("v-{commit}"),
+                is_watched: true,
+            },
+        };
+        world.farm(Command::SubmitRun(SubmitRun {
+            repository: Some(name("web")),
+            origin,
+            ..submission(b"tree")
+        }));
+        world.settle();
+        assert_eq!(state(&world), expected, "{commit}");
+    }
 }
 
 #[test]
