@@ -340,7 +340,7 @@ fn build_data_directory(
 /// The start position of a new cluster's log. Terms continue from the epoch, which counts seconds.
 /// No cluster holds an election every second, so (term, index) stamps keep increasing across a
 /// restore for clients that remember the old cluster.
-pub(super) fn new_log_start(old: LogPosition, epoch: u64) -> LogPosition {
+pub fn new_log_start(old: LogPosition, epoch: u64) -> LogPosition {
     LogPosition {
         index: old.index,
         term: epoch.max(old.term + 1),
@@ -348,7 +348,7 @@ pub(super) fn new_log_start(old: LogPosition, epoch: u64) -> LogPosition {
 }
 
 /// The single write that starts a new log from a state and its configuration.
-pub(super) fn first_record(
+pub fn first_record(
     identity: MemberIdentity,
     (conf_state, members): (ConfState, MemberTable),
     mark: AppliedMark,

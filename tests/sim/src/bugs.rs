@@ -119,10 +119,12 @@ pub enum Bug {
     HiddenSets,
     /// The same, which the check of convergence must find too.
     ServingRemovedSet,
+    /// A restored farm enforces its state without a decision, as in cluster version 4.
+    UnheldRestore,
 }
 
 /// All planted bugs.
-pub const ALL: [Bug; 53] = [
+pub const ALL: [Bug; 54] = [
     Bug::EarlySend,
     Bug::LostVote,
     Bug::SyncLies,
@@ -176,6 +178,7 @@ pub const ALL: [Bug; 53] = [
     Bug::HookBeforeApproval,
     Bug::HiddenSets,
     Bug::ServingRemovedSet,
+    Bug::UnheldRestore,
 ];
 
 impl Bug {
@@ -235,6 +238,7 @@ impl Bug {
             Bug::HookBeforeApproval => "hook-before-approval",
             Bug::HiddenSets => "hidden-sets",
             Bug::ServingRemovedSet => "serving-removed-set",
+            Bug::UnheldRestore => "unheld-restore",
         }
     }
 
@@ -242,6 +246,7 @@ impl Bug {
     /// skips seeds and never changes them.
     pub fn suits(self, plan: &Plan) -> bool {
         match self {
+            Bug::UnheldRestore => plan.restores(),
             _ if self.broken_promise().is_some() != plan.has_user() => false,
             // Appears only when a call arrives after its lease has ended and after the next lease
             // holder's change.
@@ -296,6 +301,7 @@ impl Bug {
             Bug::HookBeforeApproval => "promise 6: an irreversible",
             Bug::HiddenSets => "promise 7",
             Bug::ServingRemovedSet => "is one too many",
+            Bug::UnheldRestore => "before the decision",
             _ => return None,
         })
     }

@@ -19,6 +19,7 @@ pub mod regions;
 pub mod registers;
 pub mod releases;
 pub mod replicas;
+pub mod restores;
 pub mod revoked;
 pub mod service;
 pub mod sharing;
@@ -85,6 +86,40 @@ pub struct Checks {
     pub registers: registers::Registers,
     /// Rollouts keep their promises, whatever the user does.
     pub promises: promises::Promises,
+    /// A restored farm changes nothing before the decision, and issues no number again.
+    pub restores: restores::Restores,
+}
+
+impl Checks {
+    /// A copy of the checkers that follow the log, for a backup. The others follow the world.
+    pub fn of_log(&self) -> Checks {
+        Checks {
+            commands: self.commands.clone(),
+            leases: self.leases.clone(),
+            policies: self.policies.clone(),
+            promises: self.promises.clone(),
+            pulls: self.pulls.clone(),
+            quotas: self.quotas.clone(),
+            steps: self.steps.clone(),
+            submissions: self.submissions.clone(),
+            triggers: self.triggers.clone(),
+            ..Checks::default()
+        }
+    }
+
+    /// Returns the checkers that follow the log to a copy from [`Checks::of_log`].
+    pub fn rewind(&mut self, saved: Checks) {
+        self.commands = saved.commands;
+        self.digests = saved.digests;
+        self.leases = saved.leases;
+        self.policies = saved.policies;
+        self.promises.rewind(saved.promises);
+        self.pulls = saved.pulls;
+        self.quotas = saved.quotas;
+        self.steps = saved.steps;
+        self.submissions = saved.submissions;
+        self.triggers = saved.triggers;
+    }
 }
 
 /// More about a command, for the trace.
@@ -127,6 +162,7 @@ pub fn detail(request: &CommandRequest, applied: &AppliedCommand) -> String {
         Command::StartCommand { fleet, start } => format!("{fleet} {start:?}"),
         Command::CancelRun { run, .. } => run.to_string(),
         Command::Reorganize(change) => format!("{change:?}"),
+        Command::DecideRestore(decision) => format!("{decision:?}"),
         Command::RevokeLayer { layer, .. } => layer.short(),
         _ => String::new(),
     };

@@ -21,6 +21,10 @@ pub const FAULTS: &[&str] = &[
     "repository moved",
     "hosted repository moved",
     "fleet moved",
+    "backup restored",
+    "restored fleet matched",
+    "restored fleet kept",
+    "restored fleet enforced",
     "member lost power",
     "member lost unsynced writes",
     "member's state damaged",
@@ -248,6 +252,7 @@ pub const TRANSITIONS: &[(&str, &str)] = &[
     ("WriteCleanup", "done"),
     ("WriteCleanup", "wrong state"),
     ("ChangeExport", "done"),
+    ("DecideRestore", "done"),
 ];
 
 /// Kinds of command by number; a kind that is missing here is counted as "another kind".

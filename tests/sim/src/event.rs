@@ -125,6 +125,8 @@ pub enum Event {
     FaultRepair(Box<FaultRepair>),
     /// Customers send a request to every instance.
     Visit,
+    /// The next step of a backup and its restore is due.
+    Restore,
     /// The healing phase starts.
     Heal,
     /// Check whether the world has converged.
@@ -173,6 +175,7 @@ pub fn trace_ids(event: &Event) -> (u64, u64) {
         Event::FaultRepair(_) => (21, 0),
         Event::Heal => (22, 0),
         Event::Visit => (32, 0),
+        Event::Restore => (33, 0),
         Event::Check => (23, 0),
     }
 }

@@ -5,7 +5,7 @@ use std::ops::Deref;
 use bytes::Bytes;
 use oast_coordinator::state_machine::{LedgerMachine, LedgerView};
 use oast_ledger::state::{
-    AppliedCommand, Command, CommandRequest, HostedAction, Ledger, PlacementChange,
+    AppliedCommand, Command, CommandRequest, HostedAction, Ledger, PlacementChange, RestoreDecision,
 };
 use oast_model::fleet::VersionRef;
 use oast_model::ids::LeaseToken;
@@ -16,6 +16,7 @@ use oast_replication::consensus::machine::{
     CommandPosition, EncodedCommand, StateChanges, StateLoadError, StateMachine, StateRecord,
     StateView, UndecodableCommand,
 };
+use oast_replication::store::state::AppliedMark;
 
 use crate::bugs::{self, Bug, planted};
 
@@ -79,6 +80,26 @@ impl SimMachine {
     /// The digest of all records, regardless of planted bugs.
     pub fn exact_digest(&self) -> [u8; 32] {
         self.0.digest()
+    }
+
+    /// Ends the hold of a restored state outside the log.
+    pub fn enforce_restored_state(&mut self, mark: AppliedMark) {
+        let at = CommandPosition {
+            index: mark.position.index,
+            term: mark.position.term,
+            ordinal: 0,
+            now_ms: mark.now_ms,
+        };
+        let request = CommandRequest {
+            principal: Principal::farm(),
+            request_id: None,
+            command: Command::DecideRestore(RestoreDecision {
+                fleet: None,
+                enforces: true,
+                matching: [].into(),
+            }),
+        };
+        self.0.apply(at, request);
     }
 
     fn live_token(&self, view: &Ledger, ended: LeaseToken) -> Option<(LeaseToken, String)> {

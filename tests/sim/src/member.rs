@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use oast_coordinator::leader::reconciler::{LeaderReconciler, ProposalKey};
 use oast_coordinator::leader::term_state::SessionId;
+use oast_coordinator::operations::restore::first_record;
 use oast_daemon::build_info::BuildInfo;
 use oast_ledger::state::{Command, CommandRequest, DeliveryResult, VERSION};
 use oast_model::feature::Feature;
 use oast_model::time::Timestamp;
 use oast_replication::consensus::change::MembershipChange;
 use oast_replication::consensus::counters::RaftCounters;
-use oast_replication::consensus::machine::EncodedCommand;
+use oast_replication::consensus::machine::{EncodedCommand, StateView as _};
 use oast_replication::consensus::open::{self, InitialMembership, MemberOpenError, MemberStores};
 use oast_replication::consensus::options::RaftOptions;
 use oast_replication::consensus::replica::{
@@ -21,10 +22,13 @@ use oast_replication::consensus::replica::{
 use oast_replication::consensus::roster::{PeerHeader, PeerRoster};
 use oast_replication::store::identity::MemberIdentity;
 use oast_replication::store::log::LogStore as _;
-use oast_replication::store::snapshot::{SnapshotOffer, SnapshotStore};
+use oast_replication::store::members::MemberTable;
+use oast_replication::store::snapshot::{SnapshotHeader, SnapshotOffer, SnapshotStore};
 use oast_replication::store::space::SpaceLevel;
-use oast_replication::store::state::{AppliedMark, HistoryGap, StateRoot as _};
-use raft::eraftpb::Message;
+use oast_replication::store::state::{
+    AppliedMark, HistoryGap, HistoryTail, StateRoot as _, StateStore as _, next_name,
+};
+use raft::eraftpb::{ConfState, Message};
 
 use crate::disk::log::{LogDisk, SimLog};
 use crate::disk::state::SimRoot;
@@ -224,6 +228,15 @@ impl std::fmt::Debug for Node {
     }
 }
 
+/// The history in a backup.
+#[derive(Debug)]
+pub struct SavedHistory {
+    /// Its end.
+    pub tail: HistoryTail,
+    /// All its records.
+    pub records: Vec<Vec<u8>>,
+}
+
 /// A member, running or not.
 #[derive(Debug)]
 pub struct Member {
@@ -380,6 +393,44 @@ impl Member {
         let _ = self.snapshot_store.wipe();
         self.identity.stamp += 500_000;
         self.wiped = true;
+    }
+
+    /// Replaces the member's disks with a restored state, as `oast operator restore` does.
+    pub fn restore(&mut self, view: &SimView, mark: AppliedMark, history: &SavedHistory) {
+        const IN_MEMORY: &str = "memory cannot fail";
+        self.log.wipe();
+        self.root.wipe();
+        self.snapshot_store = SnapshotStore::in_memory();
+        let state_dir = next_name("");
+        let records = &mut view.records().map(Ok);
+        let state = self.root.create(&state_dir, mark, history.tail, records);
+        let mut state = state.expect(IN_MEMORY);
+        if !history.records.is_empty() {
+            state.fill(1, history.records.clone()).expect(IN_MEMORY);
+        }
+        state.syncer()().expect(IN_MEMORY);
+        let conf_state = ConfState {
+            voters: self.founders.clone(),
+            ..ConfState::default()
+        };
+        let members = MemberTable::from_voters(self.founders.iter().copied());
+        let header = SnapshotHeader {
+            cluster: CLUSTER.to_owned(),
+            mark,
+            conf_state: conf_state.clone(),
+            members: members.clone(),
+            digest: view.exact_digest(),
+            history: history.tail,
+        };
+        let snapshot = self.snapshot_store.write(header, view.records());
+        snapshot.expect(IN_MEMORY);
+        let first = first_record(
+            self.identity.clone(),
+            (conf_state, members),
+            mark,
+            state_dir,
+        );
+        SimLog::open(&self.log).write(first).expect(IN_MEMORY);
     }
 
     /// Its monotonic clock.

@@ -116,6 +116,11 @@ impl Plan {
         self.seed % 8 == 3
     }
 
+    /// Whether the user's farm is lost once, and restored from an older backup.
+    pub fn restores(&self) -> bool {
+        self.seed % 32 == 27
+    }
+
     /// Nothing but the user and the versions disturbs such a farm, so that deadlines can be checked.
     fn for_user(self) -> Plan {
         Plan {

@@ -15,6 +15,7 @@ mod outbox;
 mod pull_requests;
 mod reception;
 mod releases;
+mod restore;
 mod session;
 mod sharing;
 mod transport;
@@ -76,6 +77,7 @@ pub struct World {
     pub pulls: pull_requests::OpenPulls,
     pub deliveries: outbox::Deliveries,
     pub operator: Operator,
+    restore: restore::RestoreStep,
     pub oracle: Oracle,
     pub checks: Checks,
     pub coverage: Coverage,
@@ -153,6 +155,7 @@ impl World {
             pulls: pull_requests::OpenPulls::default(),
             deliveries: outbox::Deliveries::default(),
             operator: Operator::new(root.fork("operator")),
+            restore: restore::RestoreStep::Save,
             oracle: Oracle::default(),
             checks: Checks::default(),
             coverage: Coverage::default(),
@@ -189,6 +192,9 @@ impl World {
                 Event::Fault
             },
         );
+        if self.plan.restores() {
+            self.schedule_restore_step(10, 55);
+        }
         self.queue.put(self.plan.heal_at, Event::Heal);
         while !self.done
             && let Some((at, event)) = self.queue.take()
@@ -330,6 +336,7 @@ impl World {
                 self.heal();
                 self.queue.put(self.now + CHECK, Event::Check);
             }
+            Event::Restore => self.on_restore_step(),
             Event::Check => self.on_check(),
         }
     }

@@ -12,7 +12,7 @@ use oast_model::ids::{ExecutionId, RolloutId};
 use super::Wrong;
 
 /// What has started.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Commands {
     started: BTreeSet<ExecutionId>,
     /// The latest execution of each hook, until a user decides about it.

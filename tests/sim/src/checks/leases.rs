@@ -24,7 +24,7 @@ enum End {
 }
 
 /// The leases according to the log.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Leases {
     live: BTreeMap<LeaseToken, TaskId>,
     held: BTreeMap<TaskId, LeaseToken>,

@@ -24,7 +24,7 @@ use super::Wrong;
 use crate::recipe::{Recipe, name};
 
 /// Declared policies, and the facts that they refer to.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Policies {
     declared: BTreeMap<FleetName, FleetPolicy>,
     /// The Repository and branch of each run; None for an upload.

@@ -49,7 +49,7 @@ impl Outside<'_> {
 }
 
 /// What customers have seen.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Promises {
     /// The etag of each instance that served at the last visit.
     serving: BTreeMap<(FleetName, InstanceName), u64>,
@@ -63,6 +63,10 @@ pub struct Promises {
     ran: BTreeMap<FleetName, Vec<Content>>,
     /// The versions that a user has rolled back on the first fleet.
     rejected: BTreeSet<VersionRef>,
+    /// `ran` in the restored state, which an operator may enforce.
+    ran_at_backup: BTreeMap<FleetName, Vec<Content>>,
+    /// No member runs, so none can react.
+    pub is_farm_lost: bool,
 }
 
 fn is_advancing(rollout: &Rollout) -> bool {
@@ -82,6 +86,21 @@ impl Promises {
         self.stalls.push((fleet, time));
     }
 
+    /// Follows a restore of the state that `saved` had seen. Rejections after it are lost with the log.
+    pub fn rewind(&mut self, saved: Promises) {
+        self.open = saved.open;
+        self.rejected = saved.rejected;
+        self.ran_at_backup = saved.ran;
+        self.failed_at.clear();
+        self.is_farm_lost = false;
+    }
+
+    /// The operator has made the restored state of a fleet its stable one, or found it running.
+    pub fn accept_backup(&mut self, fleet: &FleetName) {
+        let ran = self.ran_at_backup.remove(fleet).unwrap_or_default();
+        self.ran.insert(fleet.clone(), ran);
+    }
+
     /// How much of this time a fleet's decisions were held back.
     fn stalled_time(&self, fleet: &FleetName, time: &Range<Micros>) -> Micros {
         let own = self.stalls.iter().filter(|(name, _)| name == fleet);
@@ -98,7 +117,8 @@ impl Promises {
     pub fn visit(&mut self, ledger: &Ledger, cloud: &Cloud, now: Micros) -> Wrong {
         let before = std::mem::take(&mut self.serving);
         for (fleet, record) in ledger.fleets().iter() {
-            let rollout = record.active.and_then(|id| ledger.rollouts().get(&id));
+            let active = record.active.filter(|_| !record.awaits_decision());
+            let rollout = active.and_then(|id| ledger.rollouts().get(&id));
             for seen in cloud.observe(fleet, now) {
                 let key = (fleet.clone(), seen.name.clone());
                 let has_served = before.get(&key) == Some(&seen.etag);
@@ -148,8 +168,9 @@ impl Promises {
                 }
             }
         }
+        let is_timed = !cloud.is_cured && !self.is_farm_lost;
         self.failed_at
-            .retain(|id, _| !cloud.is_cured && ledger.rollouts().get(id).is_some_and(is_advancing));
+            .retain(|id, _| is_timed && ledger.rollouts().get(id).is_some_and(is_advancing));
         let (id, _) = self.failed_at.iter().find(|(id, at)| {
             let fleet = &ledger.rollouts().get(*id).expect("retained above").fleet;
             now > **at + REACTION + self.stalled_time(fleet, &(**at..now))
@@ -214,7 +235,7 @@ impl Promises {
             (Command::BeginBatch(begin), Ok(_))
                 if begin.rollout.is_some() && rollout.run.is_some() && is_advancing(rollout) =>
             {
-                if self.rejected.contains(to) {
+                if self.rejected.contains(to) && running != to {
                     return Some(format!(
                         "promise 4: {id} spreads {to}, which the first fleet rolled back"
                     ));

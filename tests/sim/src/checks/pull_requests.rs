@@ -13,7 +13,7 @@ use super::Wrong;
 pub const FORK: u64 = 2;
 
 /// What is known of pull requests.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct PullRequests {
     permitted: BTreeSet<String>,
     /// The suffix of the newest commit that a scan has run, by repository and number.

@@ -13,7 +13,7 @@ use super::Wrong;
 use super::regions::first_name;
 
 /// The last usage and limit of every team that has a quota.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Quotas(BTreeMap<String, (u32, u32)>);
 
 impl Quotas {

@@ -11,7 +11,7 @@ use super::Wrong;
 use super::leases::{ends_task, granted};
 
 /// Finished tasks and steps.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Steps {
     tasks: BTreeMap<LeaseToken, TaskId>,
     finished: BTreeSet<TaskId>,

@@ -8,7 +8,7 @@ use oast_model::ids::RunId;
 use super::Wrong;
 
 /// Runs by the submission that requested them.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Submissions {
     runs: BTreeMap<String, RunId>,
     acknowledged: BTreeMap<String, RunId>,

@@ -18,7 +18,7 @@ use crate::remote::{BRANCH, Remote};
 type Commit = (RepositoryName, String);
 
 /// The known state of branches and their files.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Triggers {
     /// The position in its remote's history of the newest commit that a run was started for.
     newest: BTreeMap<RepositoryName, usize>,

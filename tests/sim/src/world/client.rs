@@ -11,8 +11,8 @@ mod store;
 mod user;
 
 use oast_ledger::state::{
-    Command, CommandRejection, CommandReply, CommandRequest, Ledger, RolloutControl, RolloutPhase,
-    SubmitRun,
+    Command, CommandRejection, CommandReply, CommandRequest, FleetRecord, Ledger, RestoreDecision,
+    RolloutControl, RolloutPhase, SubmitRun,
 };
 use oast_model::ids::RunId;
 use oast_model::principal::{Principal, TeamRole};
@@ -236,6 +236,7 @@ fn fleet(plan: &Plan, number: u64, count: u32, drain_ms: u64) -> Resource {
         scale: None,
         metrics: None,
         local: None,
+        domains: Vec::new(),
         rollout: None,
         hooks: super::commands::hooks(plan),
         jobs: super::commands::jobs(plan),
@@ -713,6 +714,14 @@ fn manual_decision(ledger: &Ledger) -> Option<Command> {
     }
     if let Some((fleet, _)) = frozen.next() {
         return Some(thaw(Some(fleet.clone())));
+    }
+    let is_kept = |fleet: &FleetRecord| fleet.restore.is_some() && fleet.active.is_none();
+    if let Some((fleet, _)) = ledger.fleets().iter().find(|(_, fleet)| is_kept(fleet)) {
+        return Some(Command::DecideRestore(RestoreDecision {
+            fleet: Some(fleet.clone()),
+            enforces: true,
+            matching: [].into(),
+        }));
     }
     ledger.rollouts().iter().find_map(|(id, open)| {
         if open.phase == RolloutPhase::Paused {

@@ -115,6 +115,8 @@ impl World {
         let operation = format!("{stage:?} of {id}");
         let wrong = self.checks.leases.issued(self.now, token, &operation);
         self.record_violation(wrong);
+        let wrong = (self.checks.restores).check_decided(&order.fleet.name, &operation);
+        self.record_violation(wrong);
         let instance = TemporaryInstance {
             purpose: (order.fleet.name.clone(), order.task.command.clone()),
             operation: None,

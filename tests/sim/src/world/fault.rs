@@ -186,7 +186,7 @@ impl World {
     }
 
     /// Crashes a member now. Returns whether it was running.
-    fn crash(&mut self, id: u64, how: Crash) -> bool {
+    pub(super) fn crash(&mut self, id: u64, how: Crash) -> bool {
         let now = self.now;
         let Some(node) = self.member(id).node.take() else {
             return false;

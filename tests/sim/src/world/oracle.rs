@@ -15,12 +15,14 @@ use oast_model::ids::RolloutId;
 use oast_replication::consensus::entry;
 use oast_replication::consensus::machine::{CommandPosition, StateChanges, StateMachine as _};
 use oast_replication::store::log::LogStore as _;
+use oast_replication::store::state::AppliedMark;
 use raft::eraftpb::EntryType;
 
+use crate::bugs::{Bug, planted};
 use crate::checks::digests::Point;
 use crate::checks::promises::Outside;
 use crate::checks::{boundary, expiry, hosted, revoked, sharing};
-use crate::machine::SimMachine;
+use crate::machine::{SimMachine, SimView};
 use crate::member::Node;
 use crate::world::World;
 
@@ -63,6 +65,27 @@ impl Oracle {
     /// The state after the newest entry that any member has applied.
     pub fn ledger(&self) -> &Ledger {
         self.machine.ledger()
+    }
+
+    /// The same history and position with another ledger.
+    pub fn with_ledger(&self, ledger: &Ledger) -> Oracle {
+        let machine = SimMachine::load(&mut ledger.records().map(Ok));
+        Oracle {
+            machine: machine.expect("a ledger's own records are a good state"),
+            finished: self.finished.clone(),
+            kept: self.kept.clone(),
+            ..*self
+        }
+    }
+
+    /// Continues at the start of a restored log, and returns the state there.
+    pub fn restart_at(&mut self, mark: AppliedMark) -> SimView {
+        self.term = mark.position.term;
+        if planted(Bug::UnheldRestore) {
+            self.machine.enforce_restored_state(mark);
+        }
+        let _ = self.machine.take_changes();
+        self.machine.view()
     }
 
     /// Recently finished runs.
@@ -259,6 +282,7 @@ impl World {
         let ledger = self.oracle.ledger();
         let wrong = self.checks.commands.applied(ledger, request, applied);
         self.record_violation(wrong);
+        self.follow_restore(request, applied);
         if let Some(remote) = self.remotes.get(&0).filter(|_| self.plan.has_user()) {
             let outside = Outside {
                 ledger: self.oracle.ledger(),

@@ -704,6 +704,8 @@ impl World {
             let wrong = boundary::check_call(self.oracle.ledger(), &self.cloud, call, now);
             self.record_violation(wrong);
             self.checks.late.accepted(self.oracle.ledger(), call);
+            let wrong = (self.checks.restores).check_decided(&call.fleet, &call.operation);
+            self.record_violation(wrong);
             let wrong = self.checks.effects.accepted(now, call);
             self.record_violation(wrong);
             let seen = self.cloud.observe(&call.fleet, now);

@@ -1,5 +1,6 @@
 //! Tests of the domain `farm`.
 
+mod ageing;
 pub(super) mod export;
 pub(super) mod outbox;
 pub(super) mod placement;

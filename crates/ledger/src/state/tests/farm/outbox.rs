@@ -23,7 +23,7 @@ struct Received {
 
 /// A leader's delivery loop, with destinations that answer at once.
 #[derive(Default)]
-struct Courier {
+pub(super) struct Courier {
     planner: DeliveryPlanner,
     received: Vec<Received>,
     /// How every attempt fails.
@@ -90,7 +90,7 @@ impl Courier {
     }
 
     /// Lets the farm work until it rests, and delivers after each step.
-    fn settle(&mut self, world: &mut World) {
+    pub(super) fn settle(&mut self, world: &mut World) {
         for _ in 0..500 {
             self.deliver(world);
             if !world.work() && !world.reconcile() {
@@ -132,7 +132,7 @@ impl Courier {
 }
 
 /// Turns statuses on, with a host of this kind.
-fn report_to(world: &mut World, kind: GitHostKind) {
+pub(super) fn report_to(world: &mut World, kind: GitHostKind) {
     declare(world, |spec| {
         spec.url = "https://git.example.com/acme/web.git".to_owned();
         spec.statuses = Some(StatusSettings::default());
@@ -177,12 +177,12 @@ fn rules_command(world: &World, rules: &str) -> Command {
     }
 }
 
-fn notify(world: &mut World, rules: &str) {
+pub(super) fn notify(world: &mut World, rules: &str) {
     let command = rules_command(world, rules);
     world.farm(command);
 }
 
-const ONE_RULE: &str = "[{ name: ops, slack: { secret: db } }]";
+pub(super) const ONE_RULE: &str = "[{ name: ops, slack: { secret: db } }]";
 
 /// Ends the current task of a run.
 fn end_with(world: &mut World, run: RunId, outcome: AttemptOutcome) {

@@ -44,7 +44,7 @@ fn farm() -> World {
     world
 }
 
-fn pull(number: u64, commit: &str, is_fork: bool) -> (PullRequestHead, String) {
+pub(crate) fn pull(number: u64, commit: &str, is_fork: bool) -> (PullRequestHead, String) {
     let head = PullRequestHead {
         number,
         target_branch: "main".to_owned(),
@@ -54,7 +54,7 @@ fn pull(number: u64, commit: &str, is_fork: bool) -> (PullRequestHead, String) {
     (head, commit.to_owned())
 }
 
-fn scan(world: &mut World, open: &[(PullRequestHead, String)]) -> Vec<RunId> {
+pub(crate) fn scan(world: &mut World, open: &[(PullRequestHead, String)]) -> Vec<RunId> {
     let since = world.ledger.seq();
     let (runs, last) = report(world, &OtherRefsScan::PullRequests(open.to_vec()), since);
     assert_eq!(last, ScanStep::Done);

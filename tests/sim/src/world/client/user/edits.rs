@@ -14,7 +14,7 @@ use crate::world::client::promotion::policy;
 
 type Edit = fn(&mut Rng, &mut FleetSpec);
 
-pub(super) const EDITS: [(&str, Edit); 14] = [
+pub(super) const EDITS: [(&str, Edit); 15] = [
     ("settings", |rng, spec| {
         let level = *rng.pick(&["info", "debug", "trace", FATAL]);
         spec.settings
@@ -58,6 +58,9 @@ pub(super) const EDITS: [(&str, Edit); 14] = [
     }),
     ("listen", |rng, spec| {
         spec.listen = Some(([127, 0, 0, 1], rng.range(9_000, 9_999) as u16).into())
+    }),
+    ("domains", |rng, spec| {
+        spec.domains = Vec::from_iter(rng.chance(700).then(|| "shop.example".to_owned()))
     }),
     ("channel", |rng, spec| {
         spec.channel.channel = name(rng.pick::<&str>(&["candidate", "stable"]))

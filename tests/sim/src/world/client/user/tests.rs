@@ -27,7 +27,10 @@ const EXCUSED_KEYS: [(&str, &str); 4] = [
 ];
 
 const EXCUSED_RPCS: [(&str, &str); 5] = [
-    ("Reconcile", "it has no effect unless the farm was restored"),
+    (
+        "Reconcile",
+        "the operator sends it in the seeds that restore",
+    ),
     (
         "SubmitRuns BatchSubmitRuns UploadTree PermitRun",
         "they only lead to SubmitRun",
