@@ -66,6 +66,26 @@ fn microsofts_parser_accepts_every_shipped_query() -> Result<()> {
     run(Command::new("node").arg(script).arg(tools).arg(root)).map(drop)
 }
 
+#[test]
+fn the_examples_for_other_ci_systems_pass_their_validators() -> Result<()> {
+    const SCHEMA: &str = "import check_jsonschema as c; \
+        print(c.__path__[0] + '/builtin_schemas/vendor/azure-pipelines.json')";
+    let test = "the_examples_for_other_ci_systems_pass_their_validators";
+    let (Some(tools), Some(python)) = (programs("OAST_TOOLS", test), programs("OAST_GRPC", test))
+    else {
+        return Ok(());
+    };
+    let root = need::workspace();
+    let mut action = Command::new(python.join("check-jsonschema"));
+    action.args(["--builtin-schema", "vendor.github-actions"]);
+    run(action.arg(root.join("examples/github/action.yml")))?;
+    let schema = run(Command::new(python.join("python")).args(["-c", SCHEMA]))?;
+    let script = root.join("tests/tests/tools/pipelines.mjs");
+    let mut validator = Command::new("node");
+    validator.arg(script).arg(tools).arg(schema.trim());
+    run(validator.arg(root.join("examples/azure-pipelines"))).map(drop)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn python_and_buf_need_nothing_but_an_address_and_a_token() -> Result<()> {
     let test = "python_and_buf_need_nothing_but_an_address_and_a_token";

@@ -136,7 +136,7 @@ pub const TOOLS: ExternalChecker = ExternalChecker {
     variable: "OAST_TOOLS",
 };
 
-/// Google's Python client, which has no prior knowledge of the API.
+/// Google's Python client, which has no prior knowledge of the API, and the schemas of CI systems.
 pub const GRPC: ExternalChecker = ExternalChecker {
     requirements: "tests/tests/tools/requirements.txt",
     installer: PackageInstaller::Pip,
