@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -31,6 +32,19 @@ pub fn is_known_requirement(name: &str) -> bool {
         || judges::checker(name).is_some()
         || unpacked::tool(name).is_some()
         || [needs::REGISTRY, OWN_PACKAGE, OPTIMIZED_BINARY].contains(&name)
+}
+
+/// The package of a binary. Suites that run side by side share it, and the folder that it is made in.
+fn own_package(workspace: &CargoWorkspace, oast: &Path) -> Result<PathBuf> {
+    static PACKED: Mutex<Option<PathBuf>> = Mutex::new(None);
+    let mut packed = PACKED.lock().unwrap_or_else(PoisonError::into_inner);
+    if packed.as_deref() != Some(oast) {
+        // The size limit applies to the `release` profile, which packages are built with.
+        let binary = oast.display().to_string();
+        dist::run(workspace, &["--binary", &binary, "--any-size"])?;
+        *packed = Some(oast.to_owned());
+    }
+    dist::latest_debian_package(workspace)
 }
 
 /// The third-party programs that a suite uses from the target directory.
@@ -95,10 +109,7 @@ impl TestSuite {
             SuiteKind::Quickstart => return quickstart::run(&oast, &log),
         };
         if self.needs.iter().any(|name| name == OWN_PACKAGE) {
-            // The size limit applies to the `release` profile, which packages are built with.
-            let binary = oast.display().to_string();
-            dist::run(workspace, &["--binary", &binary, "--any-size"])?;
-            command.env("OAST_PACKAGE", dist::latest_debian_package(workspace)?);
+            command.env("OAST_PACKAGE", own_package(workspace, &oast)?);
         }
         command
             .current_dir(&workspace.root)
