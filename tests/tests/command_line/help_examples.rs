@@ -28,7 +28,7 @@ build {
 }
 "#;
 
-/// These start a farm, so the suites `quickstart`, `watched`, `examples` and `install` run them.
+/// These start a farm, so the suites `quickstart`, `watched`, `examples` and `one_host` run them.
 const RUN_ELSEWHERE: [&str; 3] = [
     "oast quickstart",
     "oast quickstart --no-demo",
@@ -80,7 +80,7 @@ const EXPECTED_FAILURES: &[(&str, &str)] = &[
     ("login", "NO_SIGN_IN"),
     ("logout", "FORBIDDEN"),
     ("operator init", "no member certificates"),
-    ("operator pki renew", "127.0.0.1"),
+    ("operator pki renew", "no list of members"),
     ("operator token recover", "coordinator.toml"),
     ("operator user release", "NOT_FOUND"),
     ("operator raft promote", "NOT_READY"),
