@@ -421,8 +421,9 @@ fn finish_attempt(
             is_outage,
         } => {
             let task = ledger.tasks.get(&id).expect("a live lease has a task");
-            let waits =
-                is_outage && ledger.has(Feature::RetryBackoff) && ledger.outlasts_outages(task);
+            let waits = is_outage
+                && ledger.has(Feature::RetryBackoff)
+                && ledger.outage_budget(task).is_some();
             let reason = EndReason::from(match waits {
                 true => ReasonCode::ServiceUnavailable { message: reason },
                 false => ReasonCode::WorkErrored { message: reason },

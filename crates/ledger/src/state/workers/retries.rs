@@ -22,6 +22,8 @@ const DURING_OUTAGES: RetrySchedule = RetrySchedule {
 };
 /// How long a task waits for a Git host, a registry or a package mirror.
 const OUTAGE_BUDGET: Duration = Duration::from_secs(60 * 60);
+/// The same for an upload. Its user waits for the result, and can submit it again.
+const UPLOAD_OUTAGE_BUDGET: Duration = Duration::from_secs(30);
 
 /// When an attempt found an outside service unavailable.
 fn outage_at(attempt: &AttemptRecord) -> Option<Timestamp> {
@@ -32,15 +34,15 @@ fn outage_at(attempt: &AttemptRecord) -> Option<Timestamp> {
 }
 
 impl Ledger {
-    /// Whether a task waits for an outside service. An upload does not: its user waits for the
-    /// result, and can submit it again, but nothing repeats a push.
-    pub(super) fn outlasts_outages(&self, task: &Task) -> bool {
+    /// How long a task waits for an outside service; `None` if an outage is like any other error.
+    pub(super) fn outage_budget(&self, task: &Task) -> Option<Duration> {
         let TaskOwner::Run(run) = task.owner else {
-            return false;
+            return None;
         };
-        self.runs
-            .get(&run)
-            .is_some_and(|run| matches!(run.origin, RunOrigin::Git { .. }))
+        Some(match self.runs.get(&run)?.origin {
+            RunOrigin::Git { .. } => OUTAGE_BUDGET,
+            RunOrigin::Upload { .. } => UPLOAD_OUTAGE_BUDGET,
+        })
     }
 
     /// The pause before the next attempt of a task whose last one has ended; `None` to give up.
@@ -53,7 +55,7 @@ impl Ledger {
         let outages: Vec<Timestamp> = task.attempts.iter().filter_map(outage_at).collect();
         if let Some(began_at) = outages.first().filter(|_| outage_at(last).is_some()) {
             let pause = DURING_OUTAGES.pause_after(count(outages.len()));
-            return (now.since(*began_at) < OUTAGE_BUDGET).then_some(pause);
+            return (now.since(*began_at) < self.outage_budget(task)?).then_some(pause);
         }
         let errored = task.attempts.iter().filter(|attempt| attempt.errored);
         let errors = errored.count() - outages.len();

@@ -120,7 +120,7 @@ fn a_push_outlasts_an_outage_without_a_slot_and_says_why_it_waits() {
 }
 
 #[test]
-fn an_outage_ends_a_push_after_an_hour_and_an_upload_within_seconds() {
+fn an_outage_ends_a_push_after_an_hour_and_an_upload_after_half_a_minute() {
     let mut world = running(1);
     world.push("c2");
     fail_for(&mut world, HOUR, |_| outage());
@@ -128,9 +128,8 @@ fn an_outage_ends_a_push_after_an_hour_and_an_upload_within_seconds() {
     fail_for(&mut world, Duration::from_secs(121), |_| outage());
     assert!(world.ledger.runs().is_empty());
     act(&mut world, "ann", Command::SubmitRun(submission(b"files"))).expect("accepted");
-    assert_eq!(
-        fail_for(&mut world, Duration::from_secs(20), |_| outage()),
-        5
-    );
+    fail_for(&mut world, Duration::from_secs(29), |_| outage());
+    assert_eq!(world.ledger.runs().len(), 1);
+    fail_for(&mut world, Duration::from_secs(5), |_| outage());
     assert!(world.ledger.runs().is_empty());
 }
