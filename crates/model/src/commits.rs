@@ -206,6 +206,14 @@ impl CommitGraph {
         }
     }
 
+    /// A commit and its known ancestors.
+    pub fn history_of(&self, commit: &str) -> AddedCommits<'_> {
+        let mut nodes = self.nodes();
+        let keys = ancestors_of(&nodes, commit);
+        nodes.retain(|key, _| keys.contains(key));
+        AddedCommits(nodes)
+    }
+
     /// The known commits that `commit` has and `base` lacks. Without a base, only `commit` itself.
     pub fn added(&self, commit: &str, base: Option<&str>) -> AddedCommits<'_> {
         let mut nodes = self.nodes();

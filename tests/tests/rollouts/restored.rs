@@ -78,6 +78,8 @@ spec:
     cli.good(&["operator", "reconcile", "--yes"])?;
     let status = stage.fleet(FLEET).await?.status.context("a status")?;
     ensure!(status.state == "kept", "{status:?}");
+    cli.run(&["rollout", "retry", FLEET])?
+        .failed(1, &["may not know the last rollout"])?;
     ensure!(
         stage.farm.given(FLEET).await? == given,
         "an instance was changed"

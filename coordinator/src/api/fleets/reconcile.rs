@@ -48,6 +48,7 @@ impl FleetsApi {
                 team: fleet.spec.team.to_string(),
                 kept: !fleet.awaits_decision(),
                 differences,
+                lacks_release: !fleet.can_be_enforced(),
                 observed: observation.is_some_and(|seen| seen.error.is_none()),
                 open_work: view.interrupted_work(fleet),
             });

@@ -122,7 +122,7 @@ pub fn forecast(
         rollout: None,
         in_repair: &[],
         haste: back,
-        serves: fleet.good.is_some(),
+        serves: fleet.good.is_some() || fleet.restore.is_some(),
     };
     let mut plan = RolloutPlan {
         fleet: fleet.spec.name.clone(),

@@ -336,7 +336,7 @@ fn plan_rollout(
         rollout: Some(rollout),
         in_repair: situation.in_repair,
         haste: rollout.phase == RolloutPhase::RollingBack || rollout.skips_waits(),
-        serves: rollout.from.is_some(),
+        serves: rollout.from.is_some() || rollout.follows_restore,
     };
     let conclude = |skipped| match replica {
         Some(replica) => wait_for_replica(situation, rollout, replica.reason()),

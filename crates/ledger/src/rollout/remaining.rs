@@ -39,7 +39,7 @@ pub fn remaining_work(
         rollout: Some(rollout),
         in_repair: &[],
         haste: is_rollback || rollout.skips_waits(),
-        serves: rollout.from.is_some(),
+        serves: rollout.from.is_some() || rollout.follows_restore,
     };
     let Some(mut selector) = BatchSelector::of(&input) else {
         return Some(RemainingWork::default());

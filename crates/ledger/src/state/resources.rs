@@ -500,7 +500,7 @@ fn apply_fleet(
     }
     if let Some(old) = fleet_record.filter(|old| old.spec.provider != spec.provider)
         && ledger.has(Feature::UndeclaredSets)
-        && (old.active.is_some() || old.has_tasks() || (old.last.is_some() && old.total() > 0))
+        && (old.active.is_some() || old.has_tasks() || (old.may_have_sets() && old.total() > 0))
     {
         return Err(CommandRejection::Forbidden(format!(
             "fleet `{}` would leave its instances running with the provider `{}`: declare another fleet, or give its sets `count: 0` and wait until they are empty",

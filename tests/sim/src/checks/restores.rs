@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oast_ledger::state::{Ledger, RestoreDecision};
+use oast_ledger::state::{FleetRecord, Ledger, RestoreDecision};
 use oast_model::fleet::VersionRef;
 use oast_model::ids::RunId;
 use oast_model::names::FleetName;
@@ -40,12 +40,22 @@ impl Restores {
     }
 
     /// Records an accepted decision, and returns what it means for each fleet that it covers.
-    pub fn decide(&mut self, decision: &RestoreDecision) -> Vec<(FleetName, FleetVerdict)> {
+    pub fn decide(
+        &mut self,
+        decision: &RestoreDecision,
+        ledger: &Ledger,
+    ) -> Vec<(FleetName, FleetVerdict)> {
         let is_named = |fleet: &&FleetName| decision.fleet.as_ref().is_none_or(|one| one == *fleet);
         let may_change = |_: &&FleetName| decision.fleet.is_some() || !decision.enforces;
         let open = (self.undecided.iter()).chain(self.kept.iter().filter(may_change));
+        let has_release = |fleet: &FleetName| {
+            ledger
+                .fleets()
+                .get(fleet)
+                .is_none_or(FleetRecord::can_be_enforced)
+        };
         let verdict = |fleet: &FleetName| match decision.matching.contains_key(fleet) {
-            _ if decision.enforces => FleetVerdict::Enforced,
+            _ if decision.enforces && has_release(fleet) => FleetVerdict::Enforced,
             true => FleetVerdict::Matched,
             false => FleetVerdict::Kept,
         };

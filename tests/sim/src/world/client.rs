@@ -715,7 +715,9 @@ fn manual_decision(ledger: &Ledger) -> Option<Command> {
     if let Some((fleet, _)) = frozen.next() {
         return Some(thaw(Some(fleet.clone())));
     }
-    let is_kept = |fleet: &FleetRecord| fleet.restore.is_some() && fleet.active.is_none();
+    let is_kept = |fleet: &FleetRecord| {
+        fleet.restore.is_some() && fleet.active.is_none() && fleet.can_be_enforced()
+    };
     if let Some((fleet, _)) = ledger.fleets().iter().find(|(_, fleet)| is_kept(fleet)) {
         return Some(Command::DecideRestore(RestoreDecision {
             fleet: Some(fleet.clone()),

@@ -153,7 +153,7 @@ impl World {
         let ledger = self.oracle.ledger();
         match (&request.command, &applied.result) {
             (Command::DecideRestore(decision), Ok(CommandReply::Done)) => {
-                for (fleet, verdict) in self.checks.restores.decide(decision) {
+                for (fleet, verdict) in self.checks.restores.decide(decision, ledger) {
                     self.coverage.fault(match verdict {
                         FleetVerdict::Matched => "restored fleet matched",
                         FleetVerdict::Kept => "restored fleet kept",

@@ -35,6 +35,8 @@ enum SettingsProgress<'a> {
     Starting,
     /// Nothing will bring them: they are blocked, held or do not fit.
     Stuck,
+    /// A restore leaves its instances as they are.
+    Restored,
 }
 
 /// `starting` collects the instances that were seen on their way into service.
@@ -66,6 +68,9 @@ fn settings_progress<'f>(
     let is_first = fleet.good.is_empty() && fleet.total > 0;
     let is_moving = is_target && (is_first || fleet.target_revision != fleet.good_revision);
     match fleet.active_rollout.as_str() {
+        _ if fleet.restore == "undecided" => SettingsProgress::Restored,
+        "" if !fleet.restore.is_empty() => SettingsProgress::Restored,
+        id if !fleet.restore.is_empty() => SettingsProgress::Behind(id),
         "" if fleet.settings_queued => SettingsProgress::Starting,
         id if !id.is_empty() && (fleet.settings_queued || is_moving) => {
             SettingsProgress::Behind(id)
@@ -141,6 +146,13 @@ pub(super) async fn for_settings(
                     )));
                     Some(ProcessExit::Failed)
                 }
+                SettingsProgress::Restored => {
+                    print_note(strip_control_sequences(&format!(
+                        "error: the farm was restored, so fleet {0} stays as it runs: see `oast operator reconcile {0}`",
+                        fleet.name
+                    )));
+                    Some(ProcessExit::Failed)
+                }
                 SettingsProgress::Stuck => {
                     print_note(strip_control_sequences(&format!(
                         "error: fleet {} has not rolled out its settings: {}",
@@ -187,6 +199,23 @@ mod tests {
                 expected,
                 "{fleet:?}"
             );
+        }
+    }
+
+    #[test]
+    fn nobody_knows_that_a_restored_fleet_runs_its_settings() {
+        for (restore, active, expected) in [
+            ("undecided", "", SettingsProgress::Restored),
+            ("undecided", "ro-7", SettingsProgress::Restored),
+            ("kept", "", SettingsProgress::Restored),
+            ("kept", "ro-7", SettingsProgress::Behind("ro-7")),
+        ] {
+            let fleet = v1::Fleet {
+                restore: restore.into(),
+                active_rollout: active.into(),
+                ..v1::Fleet::default()
+            };
+            assert_eq!(settings_progress(&fleet, &mut BTreeSet::new()), expected);
         }
     }
 

@@ -351,7 +351,9 @@ async fn retry_advice(client: &FarmClient, fleet: &v1::Fleet) -> Option<String> 
         return None;
     }
     let last = fetch_rollout(client, &fleet.last_rollout).await.ok()?;
-    check_retry(&last, fleet).ok()?;
+    check_retry(&last, fleet)
+        .ok()
+        .filter(|()| fleet.restore.is_empty())?;
     let request = v1::PlanRolloutRequest {
         fleet: fleet.name.clone(),
         version: last.to,

@@ -77,6 +77,11 @@ impl FleetRecord {
         self.restore == Some(FleetRestore::Undecided)
     }
 
+    /// Whether the restored state says what its instances should be.
+    pub fn can_be_enforced(&self) -> bool {
+        self.good.is_some() || self.active.is_some() || self.requested.is_some() || self.deleting
+    }
+
     /// Why its stable release must not be used, if a restore is the cause.
     pub fn restore_obstacle(&self) -> Option<ReasonCode> {
         let fleet = self.spec.name.clone();
@@ -257,7 +262,7 @@ pub(crate) fn apply_decision(
     let fleets = ledger.fleets_to_decide(decision.fleet.as_ref(), decision.enforces);
     let changes = |fleet: &&FleetRecord| {
         fleet.awaits_decision()
-            || decision.enforces
+            || (decision.enforces && fleet.can_be_enforced())
             || decision.matching.contains_key(&fleet.spec.name)
     };
     let fleets = fleets.into_iter().filter(changes);
@@ -269,7 +274,8 @@ pub(crate) fn apply_decision(
     let by = who.name.clone();
     let reason = EndReason::from(ReasonCode::EndedAfterRestore { by });
     for name in &names {
-        let restore = match decision.enforces {
+        let fleet = ledger.fleets.get(name).expect("listed above");
+        let restore = match decision.enforces && fleet.can_be_enforced() {
             true => None,
             false => keep_fleet(ledger, cx, name, decision.matching.get(name), &reason),
         };

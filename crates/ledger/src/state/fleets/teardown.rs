@@ -25,6 +25,11 @@ impl FleetRecord {
         !self.repairs.is_empty() || !self.holdovers.is_empty() || has_instance
     }
 
+    /// Whether a rollout has begun, if only in a farm that was lost.
+    pub(crate) fn may_have_sets(&self) -> bool {
+        self.last.is_some() || self.active.is_some() || self.restore.is_some()
+    }
+
     /// Explains that the fleet accepts no changes; `None` unless it is being deleted.
     pub fn deletion_notice(&self) -> Option<String> {
         let name = &self.spec.name;
@@ -51,17 +56,18 @@ pub(crate) fn begin(
             "fleet `{name}` has a rollout in progress: abort it, or wait until it ends"
         )));
     }
-    if fleet.good.is_some() && fleet.total() > 0 && fleet.spec.scale.is_some() {
+    let serves = (fleet.good.is_some() || fleet.restore.is_some()) && fleet.total() > 0;
+    if serves && fleet.spec.scale.is_some() {
         return Err(CommandRejection::WrongState(format!(
             "fleet `{name}` still has instances: remove `scale` and `maxCount`, and set the count of its sets to 0 first"
         )));
     }
-    if fleet.good.is_some() && fleet.total() > 0 {
+    if serves {
         return Err(CommandRejection::WrongState(format!(
             "fleet `{name}` still has instances: set the count of its sets to 0 first"
         )));
     }
-    let has_no_sets = fleet.last.is_none() && fleet.repairs.is_empty();
+    let has_no_sets = !fleet.may_have_sets() && fleet.repairs.is_empty();
     // Stored text: replicas of all versions must produce the same bytes.
     let reason = ReasonCode::FleetDeleted {
         fleet: name.clone(),

@@ -42,7 +42,8 @@ impl Ledger {
         let kept = rollout
             .follows_restore
             .then_some(ReasonCode::KeptAfterRestore { fleet });
-        revocation_reason(self, rollout.from.as_ref()?).or(kept)
+        let from = rollout.from.as_ref();
+        from.and_then(|from| revocation_reason(self, from)).or(kept)
     }
 
     /// The version to which a rollback takes a fleet unless the user names one. During a rollout

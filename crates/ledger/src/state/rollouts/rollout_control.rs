@@ -200,6 +200,12 @@ pub(crate) fn apply_control(
     };
     let open = ledger.rollouts.get(&id).ok_or_else(not_found)?;
     ledger.check_access(who, AccessVerb::Rollout, Some(&open.team))?;
+    // A pause outlasts the decision. Nothing else could take effect before it.
+    if let Some(fleet) = ledger.fleets.get(&open.fleet)
+        && what != RolloutControl::Pause
+    {
+        fleet.check_decided()?;
+    }
     let unsettled = open.hooks.unsettled().map(|hook| &hook.state);
     // Only a user can tell whether a hook with an unknown outcome has succeeded.
     let is_unknown = matches!(unsettled, Some(HookState::Ended(CommandEnd::Unknown(_))));

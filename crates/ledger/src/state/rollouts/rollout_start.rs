@@ -407,7 +407,7 @@ pub(crate) fn begin_rollout(
         .iter()
         .any(|gate| matches!(gate, RolloutGate::Approval(gate) if gate.by_others));
     if let Some(fleet) = fleet_record.filter(|_| is_reviewed) {
-        authors = ledger.authors_between(fleet.good.as_ref(), &rollout_request.version);
+        authors = ledger.added_authors(fleet, &rollout_request.version);
         if !ledger
             .revision(name, settings.from)
             .has_same_keys(ledger.revision(name, settings.to))

@@ -201,16 +201,19 @@ impl Ledger {
         })
     }
 
-    /// Who wrote or pushed the commits that `to` adds to `from`, or else its own commit.
-    pub(crate) fn authors_between(
-        &self,
-        from: Option<&VersionRef>,
-        to: &VersionRef,
-    ) -> BTreeSet<String> {
-        let added = from.and_then(|from| self.commits_added(to, from));
+    /// Who wrote or pushed the commits that `to` adds to a fleet's stable version, or else its own
+    /// commit. A kept fleet without such a version may lack any commit.
+    pub(crate) fn added_authors(&self, fleet: &FleetRecord, to: &VersionRef) -> BTreeSet<String> {
+        let added = fleet
+            .good
+            .as_ref()
+            .and_then(|from| self.commits_added(to, from));
         let own = || {
-            self.commits_of(to, to)
-                .map(|(graph, commit, _)| graph.added(commit, None))
+            let (graph, commit, _) = self.commits_of(to, to)?;
+            Some(match fleet.restore {
+                Some(_) => graph.history_of(commit),
+                None => graph.added(commit, None),
+            })
         };
         let (Some(added), Some(image)) = (added.or_else(own), self.images.get(&to.image)) else {
             return BTreeSet::new();

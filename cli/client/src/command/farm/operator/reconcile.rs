@@ -44,6 +44,7 @@ struct RestoredFleetOutput {
     team: String,
     kept: bool,
     observed: bool,
+    lacks_release: bool,
     differences: Vec<String>,
     open_work: Vec<String>,
 }
@@ -55,6 +56,7 @@ impl From<v1::ReconcileResponse> for ReconcileOutput {
             team: fleet.team,
             kept: fleet.kept,
             observed: fleet.observed,
+            lacks_release: fleet.lacks_release,
             differences: fleet.differences,
             open_work: fleet.open_work,
         });
@@ -156,6 +158,12 @@ fn describe_differences(found: &ReconcileOutput) -> String {
         for line in &fleet.differences {
             let _ = writeln!(text, "  {line}");
         }
+        if fleet.lacks_release && !fleet.differences.is_empty() {
+            let _ = writeln!(
+                text,
+                "  it has no release to return to, so --enforce keeps it too"
+            );
+        }
         if !fleet.open_work.is_empty() {
             let _ = writeln!(text, "  open work: {}", fleet.open_work.join(", "));
         }
@@ -170,7 +178,10 @@ fn describe_result(args: &Args, found: &ReconcileOutput) -> String {
     let mut text = String::new();
     for fleet in &found.fleets {
         let name = &fleet.name;
-        let _ = match (args.enforce, fleet.differences.is_empty()) {
+        let _ = match (
+            args.enforce && !fleet.lacks_release,
+            fleet.differences.is_empty(),
+        ) {
             (_, true) => writeln!(text, "Fleet {name} is managed again."),
             (true, false) => writeln!(text, "Fleet {name} is returning to the restored state."),
             (false, false) if !fleet.observed => writeln!(

@@ -385,6 +385,8 @@ pub async fn retry_rollout(
         }
         return send_control(connect, output, "resume", &args.control).await;
     }
+    let fleet = get_fleet(&client, &before.fleet).await?;
+    check_not_restored(&fleet)?;
     if before.phase == "succeeded" {
         let message = format!("rollout {id} succeeded, so there is nothing to retry");
         let hint = format!(
@@ -393,7 +395,6 @@ pub async fn retry_rollout(
         );
         return Err(CliError::failed(message).hint(hint).into());
     }
-    let fleet = get_fleet(&client, &before.fleet).await?;
     check_retry(&before, &fleet)?;
     let question = format!("Roll out {} anyway?", before.to);
     if warn_of_irreversible_hook(&fleet, &before.to) && !confirm_action(&question, !can_ask())? {
@@ -410,6 +411,19 @@ pub async fn retry_rollout(
         reason: args.control.reason.clone(),
     };
     start_and_follow(&client, output, request, false).await
+}
+
+/// The last rollout of a restored state may be older than what the fleet runs.
+fn check_not_restored(fleet: &v1::Fleet) -> Result<(), CliError> {
+    if fleet.restore.is_empty() {
+        return Ok(());
+    }
+    let name = &fleet.name;
+    let message =
+        format!("the farm was restored, so it may not know the last rollout of fleet {name}");
+    Err(CliError::failed(message).hint(format!(
+        "see `oast operator reconcile {name}`, then name a version with `oast rollout start {name} VERSION`"
+    )))
 }
 
 /// Prevents new batches from starting.

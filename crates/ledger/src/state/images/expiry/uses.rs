@@ -243,8 +243,7 @@ impl Ledger {
         let earlier = self.earlier_good_version(fleet);
         let earlier = earlier.iter().chain(&fleet.previous_good);
         reasons.keep_all(earlier, &KeepReason::RollbackTarget(name()));
-        // A fleet has no instances before its first rollout.
-        if is_unobserved && (fleet.last.is_some() || fleet.active.is_some()) {
+        if is_unobserved && fleet.may_have_sets() {
             let well = fleet.well.iter().map(|well| &well.version);
             let fleet_versions = current.chain(well).chain(&fleet.barred);
             let images = fleet_versions.map(|version| &version.image);

@@ -23,12 +23,12 @@ pub(crate) fn record(world: &mut World) {
 }
 
 /// The state and the time of a backup.
-fn back_up(world: &mut World) -> (Ledger, Timestamp) {
+pub(crate) fn back_up(world: &mut World) -> (Ledger, Timestamp) {
     world.now = world.now.max(EPOCH_ORIGIN + DAY);
     (world.ledger.clone(), world.now)
 }
 
-fn restore(world: &mut World, (ledger, at): &(Ledger, Timestamp)) {
+pub(crate) fn restore(world: &mut World, (ledger, at): &(Ledger, Timestamp)) {
     world.now += DAY;
     world.ledger = ledger.clone();
     world
@@ -42,7 +42,7 @@ fn restore(world: &mut World, (ledger, at): &(Ledger, Timestamp)) {
 }
 
 /// Decides as the leader's API does.
-fn decide(world: &mut World, fleet: Option<&str>, enforces: bool) {
+pub(crate) fn decide(world: &mut World, fleet: Option<&str>, enforces: bool) {
     let mut decision = decision(fleet, enforces);
     let sizes = prod(world).compare_instances(Some(&world.seen)).ok();
     decision
@@ -427,4 +427,66 @@ fn a_restore_drops_the_cleanup_record_of_an_image_that_may_be_published() {
         .map(|(name, _)| name)
         .collect();
     assert_eq!(names, kept);
+}
+
+#[test]
+fn an_open_rollout_can_be_paused_but_not_resumed_before_the_decision() {
+    let mut world = running(2);
+    move_to(&mut world, 1, false);
+    let backup = back_up(&mut world);
+    restore(&mut world, &backup);
+    steer(&mut world, "ann", RolloutControl::Pause).expect("it outlasts the decision");
+    let refusal = steer(&mut world, "ann", RolloutControl::Resume).expect_err("nothing would move");
+    assert!(refusal.to_string().contains("oast operator reconcile"));
+    decide(&mut world, None, true);
+    assert_eq!(serving(&world), [2; 3]);
+}
+
+/// The fleet had its first rollout after the backup.
+fn without_a_release(enforces: bool) -> World {
+    let mut world = running(0);
+    let backup = back_up(&mut world);
+    deploy(&mut world, "c1");
+    restore(&mut world, &backup);
+    decide(&mut world, None, enforces);
+    world
+}
+
+#[test]
+fn a_fleet_without_a_release_is_kept_whatever_the_decision() {
+    for enforces in [false, true] {
+        let world = without_a_release(enforces);
+        assert_eq!((serving(&world), state(&world)), (vec![1; 3], "kept"));
+        assert!(world.ledger.collection_obstacle().is_some());
+    }
+}
+
+#[test]
+fn a_kept_fleet_without_a_release_serves_through_a_failing_rollout() {
+    for strategy in ["maxSurge: 1, maxUnavailable: 0", "blueGreen: true"] {
+        let mut world = without_a_release(false);
+        declare(
+            &mut world,
+            &format!("rollout: {{ strategy: {{ {strategy} }} }}"),
+        );
+        let number = u32::try_from(world.ledger.next_number(0)).expect("small");
+        world.bad = Some(world.version(number));
+        deploy(&mut world, "c2");
+        assert_eq!(serving(&world), [1; 3], "{strategy}");
+        assert_eq!(open(&world).phase, RolloutPhase::Paused);
+    }
+}
+
+#[test]
+fn a_kept_fleet_without_a_release_is_deleted_like_one_that_serves() {
+    let mut world = without_a_release(false);
+    let delete = || Command::DeleteResource {
+        kind: resource::ResourceKind::Fleet,
+        name: "web-prod".to_owned(),
+    };
+    let refusal = act(&mut world, "ann", delete()).expect_err("it serves");
+    assert!(refusal.to_string().contains("still has instances"));
+    edit(&mut world, |spec| spec.sets[0].count = 0);
+    act(&mut world, "ann", delete()).expect("it declares no instances");
+    assert!(prod(&world).deleting, "its sets are deleted first");
 }

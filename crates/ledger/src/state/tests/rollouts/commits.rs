@@ -4,6 +4,7 @@ use oast_model::commits::{CommitGraph, parse_log};
 use oast_model::task::{EndStatus, RunRef};
 
 use super::script::*;
+use crate::state::tests::farm::restore::{back_up, decide, restore};
 use crate::state::tests::*;
 
 /// `c1` to `c3` follow each other, `fix` replaces `c2`, and `far` is unrelated.
@@ -117,6 +118,20 @@ fn no_author_of_an_added_commit_approves() {
     declare(&mut world, APPROVAL);
     deploy(&mut world, "c3");
     let accepted = ["mia", "bob", "cy", "dee"]
+        .map(|user| steer(&mut world, user, RolloutControl::Approve).is_ok());
+    assert_eq!(accepted, [false, false, false, true]);
+}
+
+#[test]
+fn no_known_author_approves_for_a_kept_fleet_without_a_stable_version() {
+    let mut world = after_pushes(&[]);
+    let backup = back_up(&mut world);
+    deploy(&mut world, "c1");
+    restore(&mut world, &backup);
+    decide(&mut world, None, false);
+    declare(&mut world, APPROVAL);
+    deploy(&mut world, "c3");
+    let accepted = ["mia", "bob", "dee", "eve"]
         .map(|user| steer(&mut world, user, RolloutControl::Approve).is_ok());
     assert_eq!(accepted, [false, false, false, true]);
 }
