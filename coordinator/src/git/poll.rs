@@ -106,16 +106,11 @@ pub async fn run(
     }
 }
 
-/// Whether a scan of all of a Repository's refs is possible and starts only runs for new commits.
-///
-/// Before cluster version 4, a Repository without `poll` knows only the branches that webhooks have
-/// reported. A full scan would run all the others, until it is applied with a change.
-pub(crate) fn may_scan_all(record: &RepositoryRecord) -> bool {
-    let spec = &record.spec;
-    // Members never read local files.
-    let is_local = spec.url.starts_with('/') || spec.url.starts_with("file://");
-    let is_listed = record.listing != BranchListing::Truncated;
-    spec.hosted().is_some() || spec.poll.is_some() || (is_listed && !is_local)
+/// Whether a Repository needs a poll of its own soon.
+fn is_behind(record: &RepositoryRecord) -> bool {
+    record.listing == BranchListing::Pending
+        || record.poll_error.is_some()
+        || record.awaits_restore_scan()
 }
 
 /// `last` is the start of its last poll in this term, with the declaration at that time.
@@ -129,10 +124,9 @@ fn is_due(
         Some(_) => Some(HOSTED_INTERVAL),
         None => spec.poll.map(|poll| poll.duration()),
     };
-    let is_behind = record.listing == BranchListing::Pending || record.poll_error.is_some();
-    let retry = is_behind.then_some(RETRY_INTERVAL);
+    let retry = is_behind(record).then_some(RETRY_INTERVAL);
     let interval = own.into_iter().chain(retry).min();
-    may_scan_all(record)
+    record.may_scan_all()
         && match last {
             // Deliveries may have failed while the farm had no leader.
             None => interval.is_some() || spec.webhook_secret.is_some(),
@@ -166,9 +160,7 @@ fn note_start(
     due: &[&RepositorySpec],
     now: Duration,
 ) {
-    let is_settled = |record: &RepositoryRecord| {
-        record.poll_error.is_none() && record.listing != BranchListing::Pending
-    };
+    let is_settled = |record: &RepositoryRecord| !is_behind(record);
     let is_fine =
         |spec: &RepositorySpec| view.repositories().get(&spec.name).is_some_and(is_settled);
     let mut at = now;
@@ -253,6 +245,12 @@ async fn scan_all_refs(
         Box::pin(others(RefKind::PullRequests)),
     )
     .await;
+    let has_tags = tags
+        .as_ref()
+        .is_ok_and(|tags| !matches!(tags.problem, Some(ReasonCode::RefsUnreadable { .. })));
+    if branches.is_ok() && has_tags {
+        record_restore_scan(farm, repository).await;
+    }
     let scanned = branches.and_then(|mut runs| {
         let ignored = ignored.get().cloned().flatten();
         let mut problem = ignored.map(|message| ReasonCode::RefsIgnored { message });
@@ -314,16 +312,34 @@ async fn record_poll_problem(
     if !view.has(Feature::RefLookups) || words(&stored) == words(&problem) {
         return;
     }
+    let looked = RefLookup {
+        poll_error: Some(problem),
+        ..RefLookup::default()
+    };
+    record_lookup(farm, repository, looked).await;
+}
+
+/// Stores that all branches and tags are known, if a restore has put that in doubt.
+async fn record_restore_scan(farm: &LedgerClient, repository: &RepositorySpec) {
+    let view = farm.view();
+    let current = view.repositories().get(&repository.name);
+    if current.is_some_and(|current| current.spec == *repository && current.awaits_restore_scan()) {
+        let looked = RefLookup {
+            ends_restore_scan: true,
+            ..RefLookup::default()
+        };
+        record_lookup(farm, repository, looked).await;
+    }
+}
+
+async fn record_lookup(farm: &LedgerClient, repository: &RepositorySpec, looked: RefLookup) {
     let request = CommandRequest {
         principal: Principal::farm(),
         request_id: None,
         command: Command::ObserveRefs {
             repository: repository.name.clone(),
             refs: BTreeMap::new(),
-            looked: RefLookup {
-                poll_error: Some(problem),
-                ..RefLookup::default()
-            },
+            looked,
             trace: None,
         },
     };

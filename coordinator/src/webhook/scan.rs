@@ -113,7 +113,7 @@ impl WebhookState {
         let scans_all = view
             .repositories()
             .get(name)
-            .is_some_and(poll::may_scan_all);
+            .is_some_and(|record| record.may_scan_all());
         drop(view);
         if scans_all {
             watched.truncate(NAMED_MAX);

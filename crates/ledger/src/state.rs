@@ -65,7 +65,7 @@ pub use farm::outbox::{
     ReportedState, RolloutStanding, TeamNotice,
 };
 pub use farm::placement::{MigrationPhase, PlacementChange, StoreMigration, StorePlacement};
-pub use farm::restore::{FleetRestore, RestoreDecision, RestoreHold, SetSizes};
+pub use farm::restore::{FleetRestore, RestoreDecision, RestoreHold, RestoreScan, SetSizes};
 pub use farm::store::StoreIdentity;
 pub use fleets::defaults::FleetDefaults;
 pub use fleets::execution::{CommandExecution, CommandStart, ExecutionCause, FleetCommands};

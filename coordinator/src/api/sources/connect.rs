@@ -40,7 +40,7 @@ impl ResourcesApi {
         let record = view.repositories().get(key.as_str());
         let record = record.filter(|record| caller.finds("repository", &key, &record.spec.team));
         let record = record.ok_or_else(|| status::not_found("repository", &request.name))?;
-        let (repository, may_scan) = (record.spec.clone(), poll::may_scan_all(record));
+        let (repository, may_scan) = (record.spec.clone(), record.may_scan_all());
         let hook_name = webhook_name(&view, &repository);
         drop(view);
         caller.aim_at("repository", &repository.name, &repository.team);

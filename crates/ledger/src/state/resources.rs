@@ -86,6 +86,9 @@ pub struct RepositoryRecord {
     /// The progress of its scans for tags and pull requests.
     #[serde(default, skip_serializing_if = "super::version::is_default")]
     pub other_refs: super::OtherRefsListing,
+    /// Its first complete scan after a restore.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_scan: Option<super::RestoreScan>,
 }
 
 impl RepositoryRecord {
@@ -390,6 +393,13 @@ pub(super) fn apply(
                 failed_pushes: before.map_or_else(Vec::new, |old| old.failed_pushes.clone()),
                 deleted_branches: before.map_or_else(Vec::new, |old| old.deleted_branches.clone()),
                 poll_error: None,
+                restore_scan: match before {
+                    Some(old) => old.restore_scan,
+                    // The lost farm may have had it.
+                    None => ledger
+                        .collection_obstacle()
+                        .map(|_| super::RestoreScan::Due),
+                },
                 remote_default: before.and_then(|old| old.remote_default.clone()),
                 listing,
                 ignored_triggers: before.and_then(|old| old.ignored_triggers.clone()),

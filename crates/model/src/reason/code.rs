@@ -145,7 +145,7 @@ reason_codes! {
     "kept_after_restore" KeptAfterRestore { fleet: FleetName }
         => "fleet `{fleet}` has kept instances that differ from the restored state, until a version is rolled out";
     "began_during_restore" BeganDuringRestore { fleet: FleetName }
-        => "its run began before the restore of fleet `{fleet}` was decided, and the lost farm may have rolled that commit back";
+        => "its commit may be from before the decision on the restored fleet `{fleet}`, and the lost farm may have rolled it back";
     "ended_after_restore" EndedAfterRestore { by: String }
         => "it was open in a restored state, and {by} kept what runs";
     "fleet_deleted" FleetDeleted { fleet: FleetName } => "fleet `{fleet}` was deleted";

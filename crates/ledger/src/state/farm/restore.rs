@@ -11,6 +11,7 @@
 
 mod differences;
 mod numbers;
+mod rescan;
 
 use std::collections::BTreeMap;
 
@@ -33,6 +34,7 @@ use crate::state::workers::lease;
 use crate::state::{
     ApplyContext, CommandRejection, CommandReply, FleetRecord, FleetTarget, Ledger, RolloutPhase,
 };
+pub use rescan::RestoreScan;
 
 /// The incarnation of a worker that has not connected since a restore.
 const NO_INCARNATION: u64 = 0;
@@ -122,6 +124,10 @@ impl Ledger {
         self.farm_mut().restored = Some(RestoreHold { state_at });
         let hold = |fleet: &mut FleetRecord| fleet.restore = Some(FleetRestore::Undecided);
         self.fleets.update_where(|_| true, hold);
+        self.repositories.update_where(
+            |_| true,
+            |record| record.restore_scan = Some(RestoreScan::Due),
+        );
         // A worker that outlived the lost farm would otherwise be handed its old leases again.
         let forget = |incarnation: &mut u64| *incarnation = NO_INCARNATION;
         self.workers.update_where(|_| true, forget);
@@ -192,7 +198,15 @@ impl Ledger {
     /// Why a restore keeps a run away from a fleet. A restored farm takes every head that it has lost
     /// for a new push, and the decision to keep overrules every run before it.
     pub(crate) fn kept_from_run(&self, run: RunId, fleet: &FleetRecord) -> Option<ReasonCode> {
-        let is_early = fleet.awaits_decision() || Some(run.0) < fleet.restore_decided;
+        let is_rediscovered = || {
+            self.runs
+                .get(&run)
+                .is_some_and(|run| self.is_rediscovered(run))
+        };
+        let is_early = fleet.awaits_decision()
+            || fleet
+                .restore_decided
+                .is_some_and(|decided| run.0 < decided || is_rediscovered());
         if is_early && run.0 > self.farm().begun {
             let fleet = fleet.spec.name.clone();
             return Some(ReasonCode::BeganDuringRestore { fleet });

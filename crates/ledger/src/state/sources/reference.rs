@@ -23,7 +23,7 @@ use super::default_branch::TriggerOwnership;
 use super::scan::BranchListing;
 use super::unproven::{self, UnprovenPushes};
 use crate::state::runs::{input_version, run};
-use crate::state::{ApplyContext, CommandRejection, CommandReply, Ledger, SubmitRun};
+use crate::state::{ApplyContext, CommandRejection, CommandReply, Ledger, RestoreScan, SubmitRun};
 
 /// Deleted branches that a repository remembers.
 const DELETED_MAX: usize = 128;
@@ -90,6 +90,9 @@ pub struct RefLookup {
     /// The revision of the Repository whose stale branches have now all been reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listed: Option<u64>,
+    /// All branches and tags have been reported, for the first time since a restore.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ends_restore_scan: bool,
 }
 
 impl RefLookup {
@@ -230,6 +233,13 @@ pub(crate) fn observe_branches(
     }
     if ledger.has(Feature::DefaultBranches) {
         changed |= record_listing(ledger, cx, name, lookup);
+    }
+    if lookup.ends_restore_scan
+        && let Some(record) = ledger.repositories.get_mut(name)
+        && record.awaits_restore_scan()
+    {
+        record.restore_scan = Some(RestoreScan::Done(cx.seq));
+        changed = true;
     }
     if ownership.is_some_and(|ownership| ownership.settle(ledger, cx, name, &refs)) {
         return Ok(CommandReply::Done);

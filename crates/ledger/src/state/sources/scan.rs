@@ -56,6 +56,20 @@ impl BranchListing {
     }
 }
 
+impl RepositoryRecord {
+    /// Whether a scan of all of a Repository's refs is possible and starts only runs for new commits.
+    ///
+    /// Before cluster version 4, a Repository without `poll` knows only the branches that webhooks have
+    /// reported. A full scan would run all the others, until it is applied with a change.
+    pub fn may_scan_all(&self) -> bool {
+        let spec = &self.spec;
+        // Members never read local files.
+        let is_local = spec.url.starts_with('/') || spec.url.starts_with("file://");
+        let is_listed = self.listing != BranchListing::Truncated;
+        spec.hosted().is_some() || spec.poll.is_some() || (is_listed && !is_local)
+    }
+}
+
 /// What a scan found on a remote.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BranchScan {

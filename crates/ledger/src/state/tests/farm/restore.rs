@@ -490,3 +490,35 @@ fn a_kept_fleet_without_a_release_is_deleted_like_one_that_serves() {
     act(&mut world, "ann", delete()).expect("it declares no instances");
     assert!(prod(&world).deleting, "its sets are deleted first");
 }
+
+#[test]
+fn a_head_that_is_first_seen_after_the_decision_is_no_new_push() {
+    for is_baked in [false, true] {
+        let mut world = running(1);
+        let poll = Some(TimeSpan::from_secs(60));
+        sources::pull_requests::declare(&mut world, |spec| spec.poll = poll);
+        let backup = back_up(&mut world);
+        deploy(&mut world, "c2");
+        move_to(&mut world, 1, true);
+        world.settle();
+        restore(&mut world, &backup);
+        decide(&mut world, None, false);
+        world.push("c2");
+        if is_baked {
+            world.settle();
+        }
+        world.farm(Command::ObserveRefs {
+            repository: name("web"),
+            refs: BTreeMap::new(),
+            looked: RefLookup {
+                ends_restore_scan: true,
+                ..RefLookup::default()
+            },
+            trace: None,
+        });
+        world.settle();
+        assert_eq!(serving(&world), [1; 3]);
+        deploy(&mut world, "c3");
+        assert_eq!(serving(&world), [newest(&world); 3]);
+    }
+}
