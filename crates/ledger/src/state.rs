@@ -249,6 +249,9 @@ pub struct FarmRecord {
     /// No counter had passed this number when the farm was last restored.
     #[serde(default, skip_serializing_if = "version::is_default")]
     pub number_floor: u64,
+    /// For each restore, the number of its last audit record and that of the next.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub audit_gaps: BTreeMap<u64, u64>,
 }
 
 /// The replicated state.

@@ -41,7 +41,7 @@ pub struct AuditRecord {
     /// Number of repeats within a short time.
     #[serde(default, skip_serializing_if = "is_default")]
     pub again: u32,
-    /// Counts from 1, without gaps.
+    /// Counts from 1. Only a restore leaves a gap.
     #[serde(default, skip_serializing_if = "is_default")]
     pub number: u64,
     /// Digest of the previous record; None for the first.
@@ -53,9 +53,18 @@ pub struct AuditRecord {
     /// For a pruning record, the last record pruned; otherwise 0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub removed: u64,
+    /// For the first record after a restore, the number of the last one that was restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follows: Option<u64>,
 }
 
 impl AuditRecord {
+    /// The number of the previous record; 0 for the first.
+    pub fn previous_number(&self) -> u64 {
+        self.follows
+            .unwrap_or_else(|| self.number.saturating_sub(1))
+    }
+
     /// The digest that the next record stores as `before`.
     pub fn digest(&self) -> Digest {
         Digest::of(&codec::encode(self))
@@ -79,12 +88,18 @@ pub struct SealPayload {
 pub struct ChainVerifier {
     /// The first record's number.
     pub first: u64,
+    /// The number of the record before the first; 0 if there was none.
+    pub before_first: u64,
+    /// How many records were verified.
+    pub count: u64,
     /// The last record's number; 0 before the first.
     pub last: u64,
     /// The last record's digest.
     pub digest: Option<Digest>,
     /// The newest record that a signature covers; 0: none.
     pub signed: u64,
+    /// How many records follow that one.
+    pub unsigned: u64,
     /// The last record that the farm reports as pruned; 0 for none.
     pub removed: u64,
 }
@@ -120,7 +135,8 @@ impl ChainVerifier {
     ) -> Result<(), BrokenChain> {
         if self.last == 0 {
             self.first = record.number;
-        } else if record.number != self.last + 1 {
+            self.before_first = record.previous_number();
+        } else if record.previous_number() != self.last || record.number <= self.last {
             return Err(BrokenChain::Gap {
                 last: self.last,
                 found: record.number,
@@ -129,12 +145,15 @@ impl ChainVerifier {
             return Err(BrokenChain::Changed(self.last));
         }
         if let Some(seal) = seal {
-            if seal.record + 1 != record.number || Some(seal.digest) != record.before {
+            if seal.record != record.previous_number() || Some(seal.digest) != record.before {
                 return Err(BrokenChain::Seal(record.number));
             }
             self.signed = seal.record;
+            self.unsigned = 0;
         }
         self.last = record.number;
+        self.count += 1;
+        self.unsigned += 1;
         self.digest = Some(record.digest());
         self.removed = self.removed.max(record.removed);
         Ok(())
@@ -142,6 +161,6 @@ impl ChainVerifier {
 
     /// Whether all records before the first one were pruned by the farm itself.
     pub fn is_complete(&self) -> bool {
-        self.first <= self.removed + 1
+        self.before_first <= self.removed
     }
 }

@@ -57,6 +57,9 @@ spec:
     cli.good(&["operator", "snapshot", "save", &file])?;
     stage.change("tuesday", "Oast")?;
     cli.good(&["run"])?;
+    let export = format!("{file}.audit");
+    cli.good(&["operator", "token", "create", "lost", "--role", "viewer"])?;
+    cli.good(&["audit", "export", &export])?;
     let given = stage.farm.given(FLEET).await?;
     let people = Traffic::begin(&address.to_string(), "/version", 50);
 
@@ -85,6 +88,9 @@ spec:
         "an instance was changed"
     );
     people.nobody_failed("the restore and the decision")?;
+    cli.good(&["audit", "verify"])?;
+    cli.run(&["audit", "verify", "--export", &export])?
+        .failed(1, &["reports a restore there"])?;
 
     stage.change("wednesday", "Oast")?;
     cli.good(&["run"])?;

@@ -76,11 +76,13 @@ impl OperatorApi {
         size: usize,
     ) -> Result<v1::ListAuditResponse, Status> {
         caller.may(AccessVerb::Manage, None)?;
-        let head = self.read_ledger(caller).await?.farm().audit;
+        let view = self.read_ledger(caller).await?;
+        let head = view.farm().audit;
         let (removed, newest) = head.map_or((0, 0), |head| (head.removed, head.number));
         let read = self.archive.read("read-audit", move |archive| {
             let mut changes = Vec::new();
-            for number in (after.max(removed) + 1..=newest).take(size) {
+            let numbers = view.audit_numbers_after(after.max(removed));
+            for number in numbers.take_while(|number| *number <= newest).take(size) {
                 let Some(AuditSummary { record, .. }) = archive.summary(Seq::from_u64(number))?
                 else {
                     break;

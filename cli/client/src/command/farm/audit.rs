@@ -174,7 +174,7 @@ fn verify_audit_log(
                 if is_oldest {
                     // Exported records that the farm has pruned must still chain to the ones it
                     // retains.
-                    while judge.chain.last + 1 < record.number
+                    while judge.chain.last < record.previous_number()
                         && let Some(line) = export_lines.next()
                     {
                         let exported_record = parse_exported_record(line)?;
@@ -182,13 +182,16 @@ fn verify_audit_log(
                             .verify_record(&exported_record, &keys)
                             .map_err(|why| tampering_error(&why))?;
                     }
-                    if judge.chain.last + 1 < record.number {
+                    if judge.chain.last < record.previous_number() {
                         judge = AuditVerifier::default();
                     }
                     is_oldest = false;
                 }
                 if let Some(line) = export_lines.next() {
                     let before = parse_exported_record(line)?;
+                    if record.follows.is_some() && before.number < record.number {
+                        return Err(lost_records_error(before.number));
+                    }
                     if before != record {
                         return Err(tampering_error(&format!(
                             "record {} differs from the export",
@@ -213,15 +216,14 @@ fn verify_audit_log(
             let why = format!("the records before {} are missing", chain.first);
             return Err(tampering_error(&why));
         }
-        let unsigned = chain.last - chain.signed.min(chain.last);
-        print_note(match chain.last {
+        let unsigned = chain.unsigned;
+        print_note(match chain.count {
             0 => "The audit log is empty.".to_owned(),
-            last => format!(
-                "{} records, none changed or missing{}. The last {unsigned} are not covered by a signature yet.",
-                last + 1 - chain.first,
-                match chain.first {
-                    1 => String::new(),
-                    first => format!("; records before {first} have expired"),
+            count => format!(
+                "{count} records, none changed or missing{}. The last {unsigned} are not covered by a signature yet.",
+                match chain.before_first {
+                    0 => String::new(),
+                    _ => format!("; records before {} have expired", chain.first),
                 }
             ),
         });
@@ -231,6 +233,14 @@ fn verify_audit_log(
 
 fn parse_exported_record(line: &str) -> anyhow::Result<AuditRecord> {
     serde_json::from_str(line).context("the export contains a line that is not a record")
+}
+
+fn lost_records_error(first: u64) -> anyhow::Error {
+    let message =
+        format!("the farm lacks the exported records from {first} on, and reports a restore there");
+    let hint =
+        "if you know of that restore, keep this export, and create a new one for later checks";
+    CliError::failed(message).hint(hint).into()
 }
 
 fn tampering_error(why: &str) -> anyhow::Error {

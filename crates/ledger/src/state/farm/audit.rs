@@ -148,9 +148,12 @@ impl Ledger {
 
     pub(crate) fn push_audit(&mut self, cx: &ApplyContext, record: AuditRecord) {
         let before = self.farm().audit;
+        let last = before.map_or(0, |before| before.number);
+        let number = self.next_audit_number(last);
         let record = AuditRecord {
             at: cx.now,
-            number: before.map_or(0, |before| before.number) + 1,
+            number,
+            follows: (number != last + 1).then_some(last),
             before: before.map(|before| before.digest),
             ..record
         };
@@ -583,11 +586,15 @@ pub(crate) fn trim_records(
     }
     let head = ledger.farm().audit;
     let (removed, sealed) = head.map_or((0, 0), |head| (head.removed, head.sealed));
-    let is_next = removed + records.len() as u64 == last;
+    let numbers: Vec<u64> = ledger
+        .audit_numbers_after(removed)
+        .take(records.len())
+        .collect();
+    let is_next = *numbers.last().unwrap_or(&removed) == last;
     if !is_next || !records.is_sorted_by(|a, b| a < b) {
         return Err(CommandRejection::WrongState(format!(
             "audit records must be removed in order, starting at {}",
-            removed + 1
+            ledger.next_audit_number(removed)
         )));
     }
     if records.is_empty() {
@@ -598,7 +605,7 @@ pub(crate) fn trim_records(
             "record {last} of the audit log is not signed yet"
         )));
     }
-    for (record, number) in records.iter().zip(removed + 1..) {
+    for (record, number) in records.iter().zip(numbers) {
         ledger.prune_record(*record, AUDIT, Seq::from_u64(number));
     }
     let audit_record = AuditRecord {

@@ -110,3 +110,49 @@ fn the_oldest_records_go_once_they_are_signed_and_the_log_says_so() {
     assert_eq!((kept.first, kept.last, kept.removed), (3, 5, 2));
     assert!(kept.is_complete());
 }
+
+#[test]
+fn after_a_restore_the_chain_skips_the_lost_numbers_and_is_pruned_across_them() {
+    let mut ledger = ledger();
+    ledger.begin_epoch(7, Timestamp::from_millis(1));
+    let records = vec![AuditRecord::default(); 2];
+    let seal = "signed".to_owned();
+    for command in [
+        Command::NoteAudit { records },
+        Command::SealAudit { number: 7002, seal },
+        Command::TrimAudit {
+            records: vec![1, 2, 3, 4, 5],
+            last: 7001,
+        },
+    ] {
+        let request = CommandRequest {
+            principal: Principal::farm(),
+            request_id: None,
+            command,
+        };
+        ledger
+            .apply(Timestamp::from_millis(2), request)
+            .result
+            .expect("taken");
+    }
+    let mut all = read(&ledger.drain().history);
+    all.truncate(6);
+    let numbers: Vec<u64> = all.iter().map(|record| record.number).collect();
+    assert_eq!(numbers, [1, 2, 3, 4, 7001, 7002]);
+    assert!(ledger.audit_numbers_after(0).take(6).eq(numbers));
+    // A reader may have stopped at a lost record.
+    assert_eq!(ledger.audit_numbers_after(9).next(), Some(7001));
+    let chain = judge(&all).expect("as it was written");
+    assert_eq!(
+        (chain.count, chain.unsigned, chain.is_complete()),
+        (6, 3, true)
+    );
+    all.remove(3);
+    assert_eq!(
+        judge(&all),
+        Err(BrokenChain::Gap {
+            last: 3,
+            found: 7001
+        })
+    );
+}

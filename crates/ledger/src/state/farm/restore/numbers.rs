@@ -1,4 +1,5 @@
-//! Keeps the numbers of versions, settings, secrets and resources above those that a restore has lost.
+//! Keeps the numbers of versions, settings, secrets, resources and audit records above those that a
+//! restore has lost.
 //!
 //! Nothing that survives knows all of those: the store may be restored too, an instance may be
 //! unreachable, and another backup may have been restored before. But no counter advances faster than
@@ -6,14 +7,32 @@
 
 use crate::state::Ledger;
 
+/// One command can write many audit records, so their numbers get this many for each second.
+const AUDIT_RECORDS_PER_SECOND: u64 = 1_000;
+
 impl Ledger {
     /// The number that follows `last` in any counter that users or instances see.
     pub(crate) fn next_number(&self, last: u64) -> u64 {
         last.max(self.farm().number_floor) + 1
     }
 
+    /// The first number above `last` that an audit record has or will have.
+    pub(crate) fn next_audit_number(&self, last: u64) -> u64 {
+        let gap = self.farm().audit_gaps.range(..=last).next_back();
+        gap.map_or(0, |(_, next)| *next).max(last.saturating_add(1))
+    }
+
+    /// The numbers of the audit records after `last`, without an end.
+    pub fn audit_numbers_after(&self, last: u64) -> impl Iterator<Item = u64> {
+        std::iter::successors(Some(last), |last| Some(self.next_audit_number(*last))).skip(1)
+    }
+
     pub(super) fn skip_lost_numbers(&mut self, epoch: u64) {
-        self.farm_mut().number_floor = epoch;
+        let farm = self.farm_mut();
+        farm.number_floor = epoch;
+        let last = farm.audit.map_or(0, |head| head.number);
+        farm.audit_gaps
+            .insert(last, epoch * AUDIT_RECORDS_PER_SECOND + 1);
         // A client that has read a lost revision must not find it again.
         let skip = |revision: &mut u64| *revision = epoch.max(*revision + 1);
         self.teams
