@@ -16,6 +16,7 @@ mod claims;
 mod failed_decisions;
 mod folder_workers;
 mod heartbeats;
+mod inventory;
 pub mod live_state;
 pub(super) mod live_status;
 mod metrics;
@@ -43,7 +44,7 @@ use oast_daemon::random;
 use oast_daemon::task::{TaskPolicy, TaskRegistry};
 use oast_ledger::autoscale::ScalingOutlook;
 use oast_ledger::schedule::{SchedulableWorker, SchedulingRules};
-use oast_ledger::state::{Command, ShellScope};
+use oast_ledger::state::{Command, InventoryAnswer, ShellScope};
 use oast_model::codec::Packed as _;
 use oast_model::digest::Digest;
 use oast_model::feature::Feature;
@@ -580,6 +581,10 @@ impl LeaderSight for LeaderService {
         order: wire::open_shell::Diagnosis,
     ) -> BoxFuture<'_, Result<ShellEnd, Status>> {
         Box::pin(self.open_diagnosis(fleet, order))
+    }
+
+    fn inventories(&self) -> BoxFuture<'_, Vec<InventoryAnswer>> {
+        Box::pin(self.take_inventories())
     }
 }
 

@@ -470,7 +470,7 @@ impl LiveSession<'_> {
                 // Biased: the leader's messages come first, above all the end of a lease. Next come
                 // heartbeats, which keep leases alive. Reports and observations can wait briefly.
                 biased;
-                message = self.open.stream.message() => SessionEvent::Message(message),
+                message = self.open.stream.message() => SessionEvent::Message(message.map(|it| it.map(Box::new))),
                 () = session.clock.sleep_until(next_beat) => SessionEvent::Beat,
                 // The leader may be waiting for the released lease.
                 () = session.runner.stopped() => SessionEvent::Beat,
@@ -483,7 +483,7 @@ impl LiveSession<'_> {
                 () = session.clock.sleep_until(left_by), if leaving => return SessionError::Stopping,
             };
             let went = match woken {
-                SessionEvent::Message(Ok(Some(message))) => self.handle_message(message).await,
+                SessionEvent::Message(Ok(Some(message))) => self.handle_message(*message).await,
                 SessionEvent::Message(Ok(None)) => Err(SessionError::Closed {
                     address: self.address,
                 }),
@@ -630,7 +630,12 @@ impl LiveSession<'_> {
                 let channel = self.open.endpoint.connect_with_connector_lazy(connector);
                 match wanted.diagnosis {
                     Some(order) => session.diagnosis.open(channel, wanted.id, order),
-                    None => session.shells.open(channel, wanted),
+                    None if wanted.inventory.is_empty() => session.shells.open(channel, wanted),
+                    None => session.diagnosis.send_inventory(
+                        channel,
+                        wanted.id,
+                        wanted.inventory.into(),
+                    ),
                 }
             }
             Some(Down::Redirect(redirect)) => {
@@ -696,7 +701,7 @@ impl LiveSession<'_> {
 }
 
 enum SessionEvent {
-    Message(Result<Option<wire::ToWorker>, tonic::Status>),
+    Message(Result<Option<Box<wire::ToWorker>>, tonic::Status>),
     Beat,
     Reports,
     Observations,

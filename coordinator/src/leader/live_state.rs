@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use oast_daemon::build_info::BuildInfo;
 use oast_ledger::autoscale::ScalingOutlook;
 use oast_ledger::schedule::{SchedulableWorker, SchedulingRules};
-use oast_ledger::state::ShellScope;
+use oast_ledger::state::{InventoryAnswer, ShellScope};
 use oast_model::digest::Digest;
 use oast_model::fleet::{ObservedFleet, ReleaseFigures};
 use oast_model::names::{FleetName, WorkerName};
@@ -76,6 +76,10 @@ pub trait LeaderSight: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<ShellEnd, Status>> {
         let _ = (order, scope, near);
         Box::pin(async { Err(status::no_leader()) })
+    }
+    /// Asks workers what their providers run.
+    fn inventories(&self) -> BoxFuture<'_, Vec<InventoryAnswer>> {
+        Box::pin(async { Vec::new() })
     }
     /// Opens a fleet's logs, or runs a command in an instance, through the worker that watches it.
     fn diagnose(

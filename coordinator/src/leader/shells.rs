@@ -68,6 +68,7 @@ impl PendingShells {
     fn expect(&self, now: u64, worker: &str) -> (u64, oneshot::Receiver<ShellEnd>) {
         let (sender, receiver) = oneshot::channel();
         let mut waiting = self.waiting();
+        waiting.by_id.retain(|_, (_, caller)| !caller.is_closed());
         let id = now.max(waiting.last + 1);
         waiting.last = id;
         waiting.by_id.insert(id, (worker.to_owned(), sender));
@@ -140,7 +141,7 @@ impl LeaderService {
     }
 
     /// Sends the request with a new id, and waits for the worker's call.
-    async fn call_worker(
+    pub(super) async fn call_worker(
         &self,
         session: SessionId,
         worker: &WorkerName,

@@ -27,9 +27,10 @@ use oast_azure::{ArmCall, ArmName, AzureClient, AzureError, GroupScope, Operatio
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
 use oast_model::azure::AzureFleetOptions;
+use oast_worker::fleets::fleet::team_tags;
 use oast_worker::fleets::provider::{
     ErrorKind, FleetObservation, FleetProvider, ImageRef, InstanceChecks, InstanceObservation,
-    OperationTarget, ProviderError, SetObservation, SetSpec,
+    ListedSet, OperationTarget, ProviderError, SetObservation, SetSpec,
 };
 
 mod admin_state;
@@ -464,6 +465,30 @@ impl FleetProvider for AzureProvider {
 
     fn assign_checks(&self, checks: InstanceChecks) {
         self.inner.probes.assign(checks);
+    }
+
+    async fn list_sets(&self) -> ProviderResult<Vec<ListedSet>> {
+        let sets = self.inner.looks.sets().await;
+        let sets = sets.map_err(|problem| provider_error("list the scale sets", &problem))?;
+        let own = sets
+            .iter()
+            .filter(|set| !self.inner.owner.has_foreign_tag(&set.tags));
+        let listed = own.map(|set| {
+            let mut tags = set.tags.clone();
+            // The tag `team` of an adopted set is its owner's.
+            tags.extend(
+                set.tags
+                    .get(adoption::TEAM)
+                    .into_iter()
+                    .flat_map(|owner| team_tags(owner)),
+            );
+            ListedSet {
+                fleet: set.record.fleet.clone(),
+                tags,
+                domains: Vec::new(),
+            }
+        });
+        Ok(listed.collect())
     }
 
     async fn observe(&self, fleet: &str) -> ProviderResult<FleetObservation> {

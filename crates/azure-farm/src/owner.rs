@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use oast_model::azure::rules::RESOURCE_TAGS_MAX;
+use oast_worker::fleets::fleet::EXECUTION_TAG;
 use serde_json::Value;
 
 /// The tag that names a resource's farm.
@@ -50,9 +51,11 @@ impl FarmOwner {
     }
 }
 
-/// Drops the farm's tag from a scale set that needs all of its tags for something else.
+/// Drops the optional tags from a scale set that needs all of its tags for something else.
 pub(crate) fn make_room(tags: &mut BTreeMap<String, String>) {
-    if tags.len() > RESOURCE_TAGS_MAX {
-        tags.remove(FARM);
+    for optional in [EXECUTION_TAG, FARM] {
+        if tags.len() > RESOURCE_TAGS_MAX {
+            tags.remove(optional);
+        }
     }
 }

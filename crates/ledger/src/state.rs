@@ -65,7 +65,9 @@ pub use farm::outbox::{
     ReportedState, RolloutStanding, TeamNotice,
 };
 pub use farm::placement::{MigrationPhase, PlacementChange, StoreMigration, StorePlacement};
-pub use farm::restore::{FleetRestore, RestoreDecision, RestoreHold, RestoreScan, SetSizes};
+pub use farm::restore::{
+    FleetRestore, InventoryAnswer, RestoreDecision, RestoreHold, RestoreScan, SetSizes,
+};
 pub use farm::store::StoreIdentity;
 pub use fleets::defaults::FleetDefaults;
 pub use fleets::execution::{CommandExecution, CommandStart, ExecutionCause, FleetCommands};
@@ -252,6 +254,9 @@ pub struct FarmRecord {
     /// For each restore, the number of its last audit record and that of the next.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub audit_gaps: BTreeMap<u64, u64>,
+    /// The fleets from after a restored state that were kept, until they are declared.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unknown_fleets: BTreeMap<FleetName, oast_model::fleet::UnknownFleet>,
 }
 
 /// The replicated state.
@@ -587,7 +592,7 @@ impl Ledger {
             .and_then(|id| self.rollouts.get(&id))
             .and_then(Rollout::open_batch)
             .map(|batch| batch.task);
-        let commands = fleet.commands.open().filter_map(CommandExecution::task);
+        let commands = fleet.commands.tasks();
         let tasks = batch.into_iter().chain(fleet.repairs.clone());
         tasks.chain(commands).collect()
     }

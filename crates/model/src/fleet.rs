@@ -5,6 +5,7 @@ mod figures;
 mod guest;
 mod history;
 pub mod instances;
+mod inventory;
 mod reading;
 mod release;
 
@@ -25,6 +26,7 @@ pub use figures::{
 };
 pub use guest::{DaemonVersion, GuestReport, ServiceCondition, ServiceReport};
 pub use history::{FigureHistory, FigureIncreases};
+pub use inventory::{InventoryOrder, ProviderInventory, UnknownFleet};
 pub use reading::{GateMeasurement, GateOutcome, GateReading, GateValues, ReleaseValues};
 pub use release::{ParseReleaseError, ReleaseRef, SettingsRevision};
 

@@ -97,6 +97,7 @@ impl SimMachine {
                 fleet: None,
                 enforces: true,
                 matching: [].into(),
+                lost: Default::default(),
             }),
         };
         self.0.apply(at, request);

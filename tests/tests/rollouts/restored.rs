@@ -1,6 +1,7 @@
 //! A snapshot from before the last rollout is restored while the fleet serves.
 
 use std::fs;
+use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
 use oast_tests::farm::Plan;
@@ -10,6 +11,8 @@ use oast_tests::traffic::Traffic;
 use oast_tests::wait::{seen, until};
 
 const FLEET: &str = "web-restored";
+/// It is created after the snapshot.
+const LATER: &str = "web-later";
 
 async fn restore(stage: &Stage, file: &str) -> Result<()> {
     let data = stage.farm.folder().join("member-1");
@@ -27,12 +30,11 @@ async fn restore(stage: &Stage, file: &str) -> Result<()> {
     stage.farm.everybody_answers().await
 }
 
-async fn play(stage: &Stage) -> Result<()> {
-    let (cli, address) = (&stage.cli, stage.farm.ports().at(11));
-    let fleet = format!(
+fn fleet_file(name: &str, address: SocketAddr) -> String {
+    format!(
         "apiVersion: oast/v1
 kind: Fleet
-name: {FLEET}
+name: {name}
 spec:
   team: demo
   provider: local
@@ -43,8 +45,12 @@ spec:
   drain: {{ timeout: 2s }}
   channel: {{ image: web, channel: candidate }}
 "
-    );
-    stage.farm.apply(&fleet).await?;
+    )
+}
+
+async fn play(stage: &Stage) -> Result<()> {
+    let (cli, address) = (&stage.cli, stage.farm.ports().at(11));
+    stage.farm.apply(&fleet_file(FLEET, address)).await?;
     stage.aim(FLEET, "{ soak: 200ms }", &[])?;
     stage.change("monday", "Oast")?;
     cli.good(&["run"])?;
@@ -58,7 +64,10 @@ spec:
     stage.change("tuesday", "Oast")?;
     cli.good(&["run"])?;
     let export = format!("{file}.audit");
-    cli.good(&["operator", "token", "create", "lost", "--role", "viewer"])?;
+    let later_address = stage.farm.ports().at(12);
+    let later = fleet_file(LATER, later_address);
+    stage.farm.apply(&later).await?;
+    cli.good(&["rollout", "start", LATER, "web:2", "--yes"])?;
     cli.good(&["audit", "export", &export])?;
     let given = stage.farm.given(FLEET).await?;
     let people = Traffic::begin(&address.to_string(), "/version", 50);
@@ -66,7 +75,9 @@ spec:
     restore(stage, &file).await?;
     until("the difference is listed", LONG, async || {
         let listed = cli.good(&["operator", "reconcile", "--dry-run"])?;
-        let is_listed = listed.contains("a-0, a-1: on web:2, but the restored state has web:1");
+        let is_listed = listed.contains("a-0, a-1: on web:2, but the restored state has web:1")
+            && listed.contains("Fleet web-later (team demo) is not in the restored state")
+            && listed.contains("2 instances at the provider local, on web:2");
         Ok(seen(is_listed.then_some(()), listed))
     })
     .await?;
@@ -101,6 +112,15 @@ spec:
     );
     stage.all_run(FLEET, &version).await?;
     people.nobody_failed("the first rollout after the restore")?;
+
+    let people = Traffic::begin(&later_address.to_string(), "/version", 50);
+    cli.run(&collect)?
+        .failed(1, &["nothing is collected", LATER])?;
+    stage.farm.apply(&later).await?;
+    ensure!(stage.fleet(LATER).await?.restore == "kept");
+    cli.good(&["rollout", "start", LATER, &version, "--yes"])?;
+    stage.all_run(LATER, &version).await?;
+    people.nobody_failed("the return of the later fleet")?;
     cli.good(&collect).map(drop)
 }
 

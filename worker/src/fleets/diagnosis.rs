@@ -8,6 +8,7 @@
 //! task and holds no slot or lease. See docs/decisions/0079.
 
 pub(crate) mod exec;
+mod inventory;
 mod logs;
 
 use std::sync::Arc;
@@ -101,6 +102,19 @@ impl DiagnosisService {
                     Order::Exec(asked) => service.exec(asked, &mut call).await,
                 };
                 call.finish(&*service.clock, last).await;
+            });
+    }
+
+    /// Answers the leader's request for a provider's inventory in the background.
+    pub fn send_inventory(&self, channel: Channel, id: u64, order: Vec<u8>) {
+        let service = self.clone();
+        self.tasks
+            .spawn("inventory", TaskPolicy::REQUEST, async move {
+                if let Some(call) = LeaderCall::open(channel, service.token.as_ref(), id).await {
+                    let answer =
+                        inventory::answer_order(service.observer.providers(), &order).await;
+                    call.finish(&*service.clock, answer).await;
+                }
             });
     }
 

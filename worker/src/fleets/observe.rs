@@ -239,6 +239,11 @@ impl FleetObserver {
         })
     }
 
+    /// The clouds that this worker reaches.
+    pub(crate) fn providers(&self) -> &ProviderSet {
+        &self.inner.options.providers
+    }
+
     /// The status streams of a watched fleet, for logs and commands. They last while it is held.
     pub(crate) fn streams_of(&self, fleet: &str) -> Option<StatusStreams> {
         self.state().streams.get(fleet).cloned()

@@ -224,6 +224,17 @@ pub struct SetObservation {
     pub instances: Vec<InstanceObservation>,
 }
 
+/// One of the farm's scale sets, without its instances.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedSet {
+    /// The fleet it belongs to.
+    pub fleet: String,
+    /// At least the [`SetSpec::tags`] with which it was created.
+    pub tags: BTreeMap<String, String>,
+    /// See [`SetSpec::domains`].
+    pub domains: Vec<String>,
+}
+
 /// The remaining instance quota in one location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuotaHeadroom {
@@ -380,6 +391,9 @@ pub trait FleetProvider: fmt::Debug + Send + Sync + 'static {
 
     /// Gives instances their own checks, in a cloud that cannot keep [`OperationTarget::release_spec`].
     fn assign_checks(&self, _checks: InstanceChecks) {}
+
+    /// The sets of all the farm's fleets.
+    async fn list_sets(&self) -> Result<Vec<ListedSet>, ProviderError>;
 
     /// The current state of a fleet. A fleet without sets yields an empty observation.
     async fn observe(&self, fleet: &str) -> Result<FleetObservation, ProviderError>;

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use oast_ledger::state::{Command, CommandReply, RestoreDecision};
+use oast_ledger::state::{Command, CommandReply, Ledger, RestoreDecision};
+use oast_model::fleet::ProviderInventory;
 use oast_model::ids::RunId;
 use oast_model::names::FleetName;
+use oast_model::principal::{AccessVerb, authorize_access};
 use oast_proto::v1;
 use tonic::Status;
 
@@ -28,8 +30,19 @@ impl FleetsApi {
                 Some(find_fleet(&view, &name, caller)?.spec.name.clone())
             }
         };
+        let was_restored = view.farm().number_floor > 0;
+        let answers = match was_restored {
+            true => self.live_state.inventories().await,
+            false => Vec::new(),
+        };
+        let view = self.farm.read().await?;
+        let mut lost = view.lost_resources(&answers);
         let (mut fleets, mut matching) = (Vec::new(), BTreeMap::new());
         let open = view.fleets_to_decide(named.as_ref(), request.enforce);
+        lost.executions
+            .retain(|name, _| open.iter().any(|fleet| fleet.spec.name == *name));
+        lost.unknown
+            .retain(|_, fleet| named.is_none() && caller.can_view(view.current_team(&fleet.team)));
         for fleet in open
             .into_iter()
             .filter(|fleet| caller.can_view(&fleet.spec.team))
@@ -43,6 +56,11 @@ impl FleetsApi {
                 }
                 Err(differences) => differences,
             };
+            let mut open_work = view.interrupted_work(fleet);
+            let executions = lost.executions.get(name).into_iter().flatten();
+            open_work.extend(executions.map(|id| {
+                format!("command {id} (it began later, and either decision deletes its instance)")
+            }));
             fleets.push(v1::RestoredFleet {
                 name: name.to_string(),
                 team: fleet.spec.team.to_string(),
@@ -50,7 +68,7 @@ impl FleetsApi {
                 differences,
                 lacks_release: !fleet.can_be_enforced(),
                 observed: observation.is_some_and(|seen| seen.error.is_none()),
-                open_work: view.interrupted_work(fleet),
+                open_work,
             });
         }
         let is_shown = |id: &RunId| {
@@ -58,6 +76,8 @@ impl FleetsApi {
             named.is_none() && run.is_some_and(|run| caller.can_view(&run.team))
         };
         let open_runs = view.runs_in_doubt().filter(is_shown);
+        let is_administrator =
+            authorize_access(&caller.principal, AccessVerb::Manage, None).is_ok();
         let mut response = v1::ReconcileResponse {
             state_at_ms: view
                 .farm()
@@ -66,16 +86,37 @@ impl FleetsApi {
             fleets,
             open_runs: open_runs.map(|run| run.to_string()).collect(),
             changed: false,
+            unknown_fleets: unknown_fleets_to_proto(&view, &lost),
+            listing_problems: match was_restored && named.is_none() && is_administrator {
+                true => view.listing_problems(&answers),
+                false => Vec::new(),
+            },
         };
         if !request.dry_run {
             let command = Command::DecideRestore(RestoreDecision {
                 fleet: named,
                 enforces: request.enforce,
                 matching,
+                lost,
             });
             let written = self.write(caller, id, command).await?;
             response.changed = written.answer != CommandReply::Unchanged;
         }
         Ok(response)
     }
+}
+
+fn unknown_fleets_to_proto(view: &Ledger, lost: &ProviderInventory) -> Vec<v1::UndeclaredFleet> {
+    let fleets = lost
+        .unknown
+        .iter()
+        .map(|(name, fleet)| v1::UndeclaredFleet {
+            name: name.to_string(),
+            team: view.current_team(&fleet.team).to_string(),
+            provider: fleet.provider.as_str().to_owned(),
+            instances: fleet.instances,
+            versions: fleet.versions.iter().map(ToString::to_string).collect(),
+            kept: view.farm().unknown_fleets.contains_key(name),
+        });
+    fleets.collect()
 }

@@ -112,7 +112,9 @@ fn for_user(message: From, opened: &v1::ShellOpened) -> Result<Option<v1::ShellO
                 message,
             ));
         }
-        From::Id(_) | From::Stderr(_) | From::Lines(_) | From::Moved(_) => return Ok(None),
+        From::Id(_) | From::Stderr(_) | From::Lines(_) | From::Moved(_) | From::Inventory(_) => {
+            return Ok(None);
+        }
     };
     Ok(Some(v1::ShellOutput {
         output: Some(output),

@@ -15,7 +15,7 @@ use oast_guest_protocol::{InstanceProof, SessionBinding};
 use oast_model::resource::FleetSpec;
 use oast_worker::fleets::provider::{
     ErrorKind, FleetExamination, FleetObservation, FleetProvider, ImageRef, InstanceChecks,
-    InstanceObservation, OperationTarget, ProviderError, SetObservation, SetSpec,
+    InstanceObservation, ListedSet, OperationTarget, ProviderError, SetObservation, SetSpec,
 };
 
 use super::adoption::TEAM;
@@ -219,6 +219,21 @@ impl FleetProvider for FleetRouter {
         for group in &self.groups {
             group.assign_checks(checks.clone());
         }
+    }
+
+    async fn list_sets(&self) -> ProviderResult<Vec<ListedSet>> {
+        let mut sets = self.home().list_sets().await?;
+        for group in &self.groups[1..] {
+            match group.list_sets().await {
+                Err(error) if error.kind == ErrorKind::NotFound => {}
+                listed => sets.extend(
+                    listed?
+                        .into_iter()
+                        .filter(|set| set.tags.contains_key(TEAM)),
+                ),
+            }
+        }
+        Ok(sets)
     }
 
     async fn observe(&self, fleet: &str) -> ProviderResult<FleetObservation> {

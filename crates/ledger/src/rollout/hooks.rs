@@ -29,6 +29,9 @@ pub(super) fn next_step(
         return None;
     }
     let (index, hook) = rollout.hooks.next(time)?;
+    if let Some(obstacle) = situation.fleet.commands.lost_obstacle() {
+        return Some(HookStep::Wait(obstacle));
+    }
     if let Some(other) = situation.fleet.hook_obstacle(&hook.command) {
         return Some(HookStep::Wait(format!(
             "hook `{}` is waiting for `{}` ({}) to stop",

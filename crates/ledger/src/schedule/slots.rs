@@ -428,7 +428,7 @@ impl<'a> TaskAffinity<'a> {
             TaskLocality::FleetRegion => {
                 let order = task.kind.batch();
                 let fleet = order.and_then(|order| ledger.fleets().get(&order.fleet));
-                let fleet = fleet.or_else(|| Some(ledger.execution_of(task)?.0));
+                let fleet = fleet.or_else(|| ledger.fleet_of_command(task));
                 let sets = fleet.into_iter().flat_map(|fleet| &fleet.spec.sets);
                 regions.extend(sets.filter_map(|set| set.region.as_ref()));
             }

@@ -452,13 +452,21 @@ pub(super) fn apply(
 
 /// A domain belongs to the fleet that declared it first, until that one gives it up.
 fn check_domains_are_free(ledger: &Ledger, spec: &FleetSpec) -> Result<(), CommandRejection> {
-    let others = ledger.fleets.iter().filter(|(name, _)| **name != spec.name);
-    for (name, other) in others {
-        let mut domains = spec.domains.iter();
-        let Some(domain) = domains.find(|domain| other.spec.domains.contains(domain)) else {
+    let declared = ledger
+        .fleets
+        .iter()
+        .map(|(name, fleet)| (name, &fleet.spec.team, &fleet.spec.domains));
+    let unknown = ledger
+        .unknown_fleets()
+        .map(|(name, team, fleet)| (name, team, &fleet.domains));
+    for (name, team, taken) in declared
+        .chain(unknown)
+        .filter(|(name, ..)| **name != spec.name)
+    {
+        let Some(domain) = spec.domains.iter().find(|domain| taken.contains(domain)) else {
             continue;
         };
-        let holder = match other.spec.team == spec.team {
+        let holder = match *team == spec.team {
             true => format!("fleet `{name}`"),
             false => "a fleet of another team".to_owned(),
         };
@@ -490,6 +498,7 @@ fn apply_fleet(
             "{holder} listens on {listen}: choose another address"
         )));
     }
+    ledger.check_lost_names(&spec.name)?;
     check_domains_are_free(ledger, &spec)?;
     ledger.check_policy(&spec)?;
     // Repairs would apply the new check to the running version, which could never pass it.
@@ -567,6 +576,7 @@ fn apply_fleet(
                 restore_decided: None,
             };
             ledger.fleets.insert(name.clone(), record);
+            ledger.keep_if_unknown(&name, cx.seq);
             first_revision
         }
         Some(before) => {

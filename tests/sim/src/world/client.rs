@@ -723,6 +723,7 @@ fn manual_decision(ledger: &Ledger) -> Option<Command> {
             fleet: Some(fleet.clone()),
             enforces: true,
             matching: [].into(),
+            lost: Default::default(),
         }));
     }
     ledger.rollouts().iter().find_map(|(id, open)| {

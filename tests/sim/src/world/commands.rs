@@ -31,7 +31,7 @@ pub type TemporaryInstances = BTreeMap<ExecutionId, TemporaryInstance>;
 #[derive(Debug)]
 pub struct TemporaryInstance {
     /// Its fleet and command.
-    purpose: (FleetName, InstanceCommand),
+    pub purpose: (FleetName, InstanceCommand),
     /// When and how its command ends, once that has started.
     operation: Option<(Micros, CommandEnd)>,
 }

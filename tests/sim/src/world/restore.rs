@@ -5,6 +5,7 @@ use oast_coordinator::operations::restore::new_log_start;
 use oast_ledger::state::{
     AppliedCommand, Command, CommandReply, CommandRequest, FleetRecord, RestoreDecision,
 };
+use oast_model::fleet::ProviderInventory;
 use oast_model::names::FleetName;
 use oast_model::principal::{Principal, TeamRole};
 use oast_model::time::Timestamp;
@@ -111,9 +112,6 @@ impl World {
         let view = self.oracle.restart_at(mark);
         self.checks.rewind(backup.checks);
         self.checks.restores.begin(&ledger);
-        // The runbook leaves the instances of later commands to the operator.
-        self.temporary
-            .retain(|id, _| id.0 <= backup.oracle.ledger().seq());
         for id in self.present() {
             self.member(id).restore(&view, mark, &backup.history);
             self.start_member(id);
@@ -133,6 +131,13 @@ impl World {
             Some((fleet.spec.name.clone(), fleet.compare_instances(seen).ok()?))
         };
         let open = node.view.fleets_to_decide(fleet.as_ref(), enforces);
+        let mut lost = ProviderInventory::default();
+        for (id, instance) in &self.temporary {
+            lost.executions
+                .entry(instance.purpose.0.clone())
+                .or_default()
+                .insert(*id);
+        }
         let request = CommandRequest {
             principal: Principal::user("operator".to_owned(), TeamRole::Admin, None),
             request_id: None,
@@ -140,6 +145,7 @@ impl World {
                 matching: open.into_iter().filter_map(sizes).collect(),
                 fleet,
                 enforces,
+                lost,
             }),
         };
         self.input(node.id, Input::Propose(Box::new((Waiter::Nobody, request))));

@@ -311,6 +311,10 @@ struct Meddled {
 
 #[tonic::async_trait]
 impl FleetProvider for Meddled {
+    async fn list_sets(&self) -> Result<Vec<crate::fleets::provider::ListedSet>, ProviderError> {
+        self.provider.list_sets().await
+    }
+
     async fn observe(&self, fleet: &str) -> Result<FleetObservation, ProviderError> {
         self.provider.observe(fleet).await
     }

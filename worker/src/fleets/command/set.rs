@@ -5,7 +5,7 @@ use oast_model::fleet::DeployImage;
 use oast_model::resource::{AzureInstances, OrchestrationMode};
 use oast_model::task::CommandOrder;
 
-use crate::fleets::fleet::{image_ref, set_spec, team_tags};
+use crate::fleets::fleet::{EXECUTION_TAG, image_ref, set_spec, team_tags};
 use crate::fleets::provider::SetSpec;
 
 /// The cloud's name of the set. It has no `--`, which every set of a fleet has.
@@ -34,10 +34,12 @@ pub(super) fn command_set_spec(
         route: None,
         ..image.clone()
     });
+    let mut tags = team_tags(owner);
+    tags.insert(EXECUTION_TAG.to_owned(), order.task.execution.to_string());
     Some(SetSpec {
         name: name.to_owned(),
         first: Some(first),
-        tags: team_tags(owner),
+        tags,
         ..set_spec(&fleet, fleet.sets.first()?, None)
     })
 }

@@ -322,6 +322,10 @@ type Observed = Result<InstanceObservation, ProviderError>;
 
 #[tonic::async_trait]
 impl FleetProvider for CloudWithDaemons {
+    async fn list_sets(&self) -> Result<Vec<crate::fleets::provider::ListedSet>, ProviderError> {
+        self.provider.list_sets().await
+    }
+
     async fn observe(&self, fleet: &str) -> Result<FleetObservation, ProviderError> {
         self.provider.observe(fleet).await.map(with_endpoints)
     }

@@ -55,6 +55,7 @@ pub async fn run(
         setup,
     };
     suite.set_is_ensured_and_repeats_change_nothing().await?;
+    suite.set_is_listed_with_its_tags().await?;
     suite.instance_is_created_once().await?;
     suite.stale_etag_is_refused_with_the_current_one().await?;
     suite
@@ -149,6 +150,17 @@ impl ConformanceSuite<'_> {
         )?;
         check_rule(RULE, first.etag == again.etag, &(&first, &again))?;
         check_rule(RULE, first.address.is_some(), &first)
+    }
+
+    async fn set_is_listed_with_its_tags(&self) -> RuleVerdict {
+        const RULE: &str = "list_sets shows the set's fleet and tags";
+        let spec = &self.setup.spec;
+        let sets = expect_ok(RULE, self.provider.list_sets().await)?;
+        let is_listed = sets.iter().any(|set| {
+            let mut tags = spec.tags.iter();
+            set.fleet == spec.fleet && tags.all(|(name, value)| set.tags.get(name) == Some(value))
+        });
+        check_rule(RULE, is_listed, &sets)
     }
 
     async fn instance_is_created_once(&self) -> RuleVerdict {

@@ -23,7 +23,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::{
     ErrorKind, FleetExamination, FleetObservation, FleetProvider, ImageRef, InstanceObservation,
-    OperationTarget, ProviderError, SetObservation, SetSpec,
+    ListedSet, OperationTarget, ProviderError, SetObservation, SetSpec,
 };
 
 mod convert;
@@ -179,6 +179,20 @@ fn instance_response(
 
 #[tonic::async_trait]
 impl FleetProvider for LocalProvider {
+    async fn list_sets(&self) -> Result<Vec<ListedSet>, ProviderError> {
+        let states = self.states("").await.map_err(|error| ProviderError {
+            doing: "list the scale sets".to_owned(),
+            ..error
+        })?;
+        let specs = states.into_iter().filter_map(|state| state.set?.spec);
+        let sets = specs.map(|spec| ListedSet {
+            fleet: spec.fleet,
+            tags: spec.tags.into_iter().collect(),
+            domains: spec.domains,
+        });
+        Ok(sets.collect())
+    }
+
     async fn observe(&self, fleet: &str) -> Result<FleetObservation, ProviderError> {
         Ok(fleet_observation(&self.states(fleet).await?))
     }

@@ -16,6 +16,11 @@ use super::{HealthCheck, ImageRef, InstanceChecks, SetSpec};
 /// The length of the hash that ends a long name.
 pub(crate) const HASH_LETTERS: usize = 16;
 
+/// The tag that names a set's owner.
+pub(crate) const TEAM_TAG: &str = "team";
+/// The tag that names the execution of a temporary set.
+pub const EXECUTION_TAG: &str = "oast-execution";
+
 /// Where the load balancer of a fleet listens that has only domains.
 const ANY_LOOPBACK_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
@@ -75,7 +80,7 @@ pub fn set_spec(fleet: &FleetSpec, set: &ScaleSet, model: Option<ImageRef>) -> S
 /// The tags that name a set's owner. Data disks and adopted sets outlive a team, so the name of a
 /// recreated team includes its id.
 pub fn team_tags(owner: &str) -> BTreeMap<String, String> {
-    [("team".to_owned(), owner.to_owned())].into()
+    [(TEAM_TAG.to_owned(), owner.to_owned())].into()
 }
 
 /// Converts the keys of a check to the options of its probe.

@@ -31,5 +31,13 @@ pub(super) async fn of_farm(client: &FarmClient) -> Vec<PreflightFinding> {
             "push a commit, or roll out a version with `oast rollout start`",
         )
     });
-    hold.into_iter().chain(kept).collect()
+    let unknown = found.unknown_fleets.iter().filter(|fleet| fleet.kept);
+    let unknown = unknown.map(|fleet| {
+        let name = strip_control_sequences(&fleet.name);
+        finding(
+            format!("fleet {name} runs, but is not in the restored state: it is not repaired, and the store is not collected"),
+            "apply its file, and roll out a version",
+        )
+    });
+    hold.into_iter().chain(kept).chain(unknown).collect()
 }

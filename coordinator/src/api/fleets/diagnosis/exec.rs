@@ -130,7 +130,10 @@ fn for_user(
                 started.instance
             )));
         }
-        FromWorker::Id(_) | FromWorker::Lines(_) | FromWorker::Moved(_) => return Ok(None),
+        FromWorker::Id(_)
+        | FromWorker::Lines(_)
+        | FromWorker::Moved(_)
+        | FromWorker::Inventory(_) => return Ok(None),
     };
     Ok(Some(v1::ExecOutput {
         output: Some(output),

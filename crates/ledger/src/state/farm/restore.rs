@@ -12,12 +12,13 @@
 mod differences;
 mod numbers;
 mod rescan;
+mod unknown;
 
 use std::collections::BTreeMap;
 
 use oast_model::cleanup::{FAST, copy_name};
 use oast_model::feature::Feature;
-use oast_model::fleet::VersionRef;
+use oast_model::fleet::{ProviderInventory, VersionRef};
 use oast_model::ids::{RunId, Seq, TaskId};
 use oast_model::names::{FleetName, SetName};
 use oast_model::principal::{AccessVerb, Principal};
@@ -35,6 +36,7 @@ use crate::state::{
     ApplyContext, CommandRejection, CommandReply, FleetRecord, FleetTarget, Ledger, RolloutPhase,
 };
 pub use rescan::RestoreScan;
+pub use unknown::InventoryAnswer;
 
 /// The incarnation of a worker that has not connected since a restore.
 const NO_INCARNATION: u64 = 0;
@@ -71,6 +73,9 @@ pub struct RestoreDecision {
     pub enforces: bool,
     /// The fleets whose instances the leader has seen to match the ledger, with their sizes.
     pub matching: BTreeMap<FleetName, SetSizes>,
+    /// See [`Ledger::lost_resources`].
+    #[serde(default, skip_serializing_if = "crate::state::version::is_default")]
+    pub lost: ProviderInventory,
 }
 
 impl FleetRecord {
@@ -182,6 +187,11 @@ impl Ledger {
         if self.awaits_decision() {
             return Some("the farm was restored: decide with `oast operator reconcile`".to_owned());
         }
+        if let Some((name, ..)) = self.unknown_fleets().next() {
+            return Some(format!(
+                "fleet `{name}` is from after the restored state: declare it again, and roll out a version"
+            ));
+        }
         let mut fleets = self.fleets.iter();
         let obstacle = fleets.find_map(|(_, fleet)| fleet.restore_obstacle())?;
         Some(obstacle.to_string())
@@ -282,7 +292,8 @@ pub(crate) fn apply_decision(
     let fleets = fleets.into_iter().filter(changes);
     let names: Vec<FleetName> = fleets.map(|fleet| fleet.spec.name.clone()).collect();
     let ends_hold = decision.fleet.is_none() && ledger.awaits_decision();
-    if names.is_empty() && !ends_hold {
+    let has_found = settle_lost_resources(ledger, cx, decision);
+    if names.is_empty() && !ends_hold && !has_found {
         return Ok(CommandReply::Unchanged);
     }
     let by = who.name.clone();
@@ -307,6 +318,34 @@ pub(crate) fn apply_decision(
         release_open_work(ledger, cx);
     }
     Ok(CommandReply::Done)
+}
+
+/// Keeps or forgets the unknown fleets, and deletes the instances of lost executions. Returns whether
+/// anything changed.
+fn settle_lost_resources(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    decision: &RestoreDecision,
+) -> bool {
+    let mut has_changed = false;
+    for (name, ids) in &decision.lost.executions {
+        let is_covered = decision.fleet.as_ref().is_none_or(|one| one == name);
+        for id in ids {
+            if is_covered && ledger.is_lost_execution(name, *id) {
+                execution::remove_lost(ledger, cx, name, *id);
+                has_changed = true;
+            }
+        }
+    }
+    if decision.fleet.is_none() {
+        let mut unknown = decision.lost.unknown.clone();
+        // Only a decision of its own gives up what the restored state could not bring back.
+        let forgets = decision.enforces && !ledger.awaits_decision();
+        unknown.retain(|name, _| !forgets && !ledger.fleets.contains(name));
+        has_changed |= unknown != ledger.farm().unknown_fleets;
+        ledger.farm_mut().unknown_fleets = unknown;
+    }
+    has_changed
 }
 
 /// Ends what a fleet was doing, without a rollback, and returns its new state.

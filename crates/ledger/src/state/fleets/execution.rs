@@ -10,6 +10,8 @@
 //! [`crate::state::rollouts::hook`] and [`super::job`] for what starts executions, and
 //! `docs/decisions/0076-hooks-and-jobs.md`.
 
+mod lost;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -37,6 +39,7 @@ use crate::state::rollouts::hook::{self, HookStart, HookTime};
 use crate::state::rollouts::rollout_control::revocation_reason;
 use crate::state::workers::lease;
 use crate::state::{ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger};
+pub(crate) use lost::remove_lost;
 
 /// The number of finished executions that a fleet remembers of each command.
 const HISTORY_PER_COMMAND: usize = 10;
@@ -60,6 +63,9 @@ pub struct FleetCommands {
     /// The schedule of each command in `jobs`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub jobs: BTreeMap<String, JobState>,
+    /// The executions that a restore has lost, while their instances are being deleted.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub lost: BTreeSet<ExecutionId>,
 }
 
 /// One execution of a command.
@@ -191,6 +197,14 @@ impl FleetCommands {
         self.executions.iter().filter(|one| one.stage.is_some())
     }
 
+    /// The open task of each execution.
+    pub(crate) fn tasks(&self) -> impl Iterator<Item = TaskId> {
+        let removals = self.lost.iter().map(|id| CommandStage::Remove.task(*id));
+        self.open()
+            .filter_map(CommandExecution::task)
+            .chain(removals)
+    }
+
     /// The hook that has not ended. No batch starts meanwhile, not even one of a later rollout.
     pub fn running_hook(&self) -> Option<&CommandExecution> {
         self.open().find(|one| one.is_hook() && one.ended.is_none())
@@ -266,12 +280,17 @@ impl Ledger {
         missing.collect()
     }
 
-    /// The execution that a task belongs to.
-    pub fn execution_of(&self, task: &Task) -> Option<(&FleetRecord, &CommandExecution)> {
+    /// The fleet of an execution's task.
+    pub(crate) fn fleet_of_command(&self, task: &Task) -> Option<&FleetRecord> {
         let TaskOwner::Command(name) = &task.owner else {
             return None;
         };
-        let fleet = self.fleets.get(name)?;
+        self.fleets.get(name)
+    }
+
+    /// The execution that a task belongs to.
+    pub fn execution_of(&self, task: &Task) -> Option<(&FleetRecord, &CommandExecution)> {
+        let fleet = self.fleet_of_command(task)?;
         Some((fleet, fleet.commands.get(ExecutionId(task.id.seq))?))
     }
 
@@ -298,16 +317,20 @@ impl Ledger {
         let TaskKind::Command(command) = &task.kind else {
             return None;
         };
-        let (fleet, execution) = self.execution_of(task)?;
+        let fleet = self.fleet_of_command(task)?;
+        let execution = fleet.commands.get(command.execution);
+        let revision = execution.map_or(fleet.releases.good, |one| one.release.revision);
         let mut order = CommandOrder {
             task: CommandTask::clone(command),
-            fleet: self.spec_of(fleet, execution.release.revision),
+            fleet: self.spec_of(fleet, revision),
             image: None,
             settings: None,
-            timeout: execution.timeout,
+            timeout: execution.map_or(APP_COMMAND_TIMEOUT, |one| one.timeout),
             patience: fleet.strategy.healthy_deadline.max(PATIENCE_MIN),
         };
-        if command.stage == CommandStage::Prepare && execution.ended.is_none() {
+        if command.stage == CommandStage::Prepare
+            && let Some(execution) = execution.filter(|one| one.ended.is_none())
+        {
             let (name, release) = (&fleet.spec.name, &execution.release);
             let wait = self.replica_wait(&fleet.spec, &release.version);
             order.image = self
@@ -324,7 +347,7 @@ impl Ledger {
         }
         // The run may be archived before the instance is gone.
         let run = execution
-            .run()
+            .and_then(CommandExecution::run)
             .filter(|_| command.stage != CommandStage::Remove);
         Some((run, WorkOrder::Command(Box::new(order))))
     }
@@ -419,6 +442,9 @@ fn check_manual(
     }
     let default = match &command {
         InstanceCommand::Named(command) => {
+            if let Some(obstacle) = fleet.commands.lost_obstacle() {
+                return refuse(obstacle);
+            }
             if let Some(other) = fleet.commands.overlapping(command) {
                 return refuse(format!(
                     "`{command}` is already running on fleet `{name}` as {0}: wait for it, or run `oast fleet cancel {name} {0}`",
@@ -547,15 +573,28 @@ fn advance_to_stage(
         fleet.commands.forget_old();
         return revisions::collect_unused(ledger, name);
     };
+    let command = CommandTask {
+        execution: id,
+        stage,
+        command,
+    };
+    queue_task(ledger, cx, name, command, is_hook);
+}
+
+fn queue_task(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    name: &FleetName,
+    command: CommandTask,
+    is_hook: bool,
+) {
+    let fleet = ledger.fleets.get(name).expect("the caller found it");
+    let stage = command.stage;
     let task = Task {
-        id: stage.task(id),
+        id: stage.task(command.execution),
         owner: TaskOwner::Command(name.clone()),
         team: fleet.spec.team.clone(),
-        kind: TaskKind::Command(Box::new(CommandTask {
-            execution: id,
-            stage,
-            command,
-        })),
+        kind: TaskKind::Command(Box::new(command)),
         phase: TaskPhase::Ready { not_before: cx.now },
         created_at: cx.now,
         ended_at: None,
@@ -629,7 +668,7 @@ pub(crate) fn task_ended(
 ) {
     let id = ExecutionId(task.seq);
     let Some(execution) = execution_mut(ledger, cx, name, id) else {
-        return;
+        return lost::removal_ended(ledger, cx, name, task, result.is_ok());
     };
     let (stage, is_wanted) = (execution.stage, execution.ended.is_none());
     let result = result.map_err(|reason| cx.stored(reason));
@@ -697,7 +736,9 @@ pub(crate) fn stop_execution(
     // A worker that has not heard of the end of its lease could create the instance after it was
     // deleted, so that task runs to its end.
     if !(is_preparing && task.token().is_some()) {
-        let (task, has_instance) = (task.id, !(is_preparing && task.attempts.is_empty()));
+        // A lost farm may have made the attempt.
+        let is_untried = task.attempts.is_empty() && !ledger.is_in_doubt(id.0);
+        let (task, has_instance) = (task.id, !(is_preparing && is_untried));
         lease::abandon_task(ledger, cx, task, reason);
         retire_task(ledger, cx, name, task);
         let next = has_instance.then_some(CommandStage::Remove);

@@ -63,6 +63,9 @@ impl FleetRecord {
         if let Some(obstacle) = self.restore_obstacle() {
             return Some(obstacle.to_string());
         }
+        if let Some(obstacle) = self.commands.lost_obstacle() {
+            return Some(obstacle);
+        }
         if self.good.is_none() {
             return Some("the fleet has no stable release yet".to_owned());
         }

@@ -21,7 +21,7 @@ use crate::state::{ApplyContext, CommandRejection, CommandReply, FleetRecord, Le
 impl FleetRecord {
     /// Whether work outside a rollout may be changing what it has at its provider.
     pub fn has_tasks(&self) -> bool {
-        let has_instance = self.commands.open().next().is_some();
+        let has_instance = self.commands.tasks().next().is_some();
         !self.repairs.is_empty() || !self.holdovers.is_empty() || has_instance
     }
 
@@ -115,7 +115,7 @@ pub(crate) fn abandon(
         )));
     }
     let name = fleet.spec.name.clone();
-    let commands = fleet.commands.open().filter_map(|one| one.task());
+    let commands = fleet.commands.tasks();
     let tasks: Vec<TaskId> = fleet.repairs.iter().copied().chain(commands).collect();
     for task in tasks {
         lease::abandon_task(ledger, cx, task, ReasonCode::FleetReleased.into());

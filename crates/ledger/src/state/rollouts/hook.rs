@@ -271,6 +271,7 @@ pub(crate) fn start_hook(
             && is_between_batches
             && hook.state == HookState::Pending
             && fleet.hook_obstacle(&hook.command).is_none()
+            && fleet.commands.lost.is_empty()
     });
     let Some((index, hook)) = next else {
         return Err(CommandRejection::WrongState(format!(

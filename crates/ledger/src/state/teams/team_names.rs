@@ -59,12 +59,14 @@ impl Ledger {
         }
     }
 
-    /// Like [`Ledger::owner_of`], but also counts references to an image without a version, and the
-    /// data disks that a moved fleet has left.
+    /// Like [`Ledger::owner_of`], but also counts references to an image without a version, the data
+    /// disks that a moved fleet has left, and the fleets that a restore has lost.
     pub(crate) fn holder_of(&self, kind: ScopedKind, key: &str) -> Option<&TeamName> {
         let owner = self.owner_of(kind, key);
         if kind == ScopedKind::Fleet {
-            return owner.or_else(|| self.owner_of_left_disks(key));
+            let unknown = self.farm().unknown_fleets.get(key);
+            let unknown = unknown.map(|fleet| self.current_team(&fleet.team));
+            return owner.or(unknown).or_else(|| self.owner_of_left_disks(key));
         }
         if owner.is_some() || kind != ScopedKind::Image {
             return owner;

@@ -53,7 +53,7 @@ impl Ledger {
                 class.region.clone_from(region);
             }
             TaskKind::Command(_) => {
-                let fleet = self.execution_of(task).map(|(fleet, _)| fleet);
+                let fleet = self.fleet_of_command(task);
                 class.provider = fleet.map(|fleet| fleet.spec.provider);
             }
             TaskKind::Batch(order) => {
@@ -110,7 +110,7 @@ impl Ledger {
             ) => {}
             (TaskKind::Unpublish(_), _) => {}
             (TaskKind::Command(_), _) => {
-                let fleet = self.execution_of(task).map(|(fleet, _)| fleet);
+                let fleet = self.fleet_of_command(task);
                 let of_fleet = fleet.map(|fleet| self.fleet_features(fleet));
                 features = features.union(of_fleet.unwrap_or_default());
             }

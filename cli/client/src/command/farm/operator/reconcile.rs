@@ -10,7 +10,9 @@ use serde::Serialize;
 
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
-use crate::output::{DECLINED, OutputArgs, confirm_action, print_note, strip_control_sequences};
+use crate::output::{
+    DECLINED, OutputArgs, confirm_action, format_count, print_note, strip_control_sequences,
+};
 
 /// Arguments of `oast operator reconcile`.
 #[derive(Debug, clap::Args)]
@@ -35,6 +37,18 @@ struct ReconcileOutput {
     fleets: Vec<RestoredFleetOutput>,
     open_runs: Vec<String>,
     changed: bool,
+    unknown_fleets: Vec<UnknownFleetOutput>,
+    listing_problems: Vec<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct UnknownFleetOutput {
+    name: String,
+    team: String,
+    provider: String,
+    instances: u32,
+    versions: Vec<String>,
+    kept: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -60,7 +74,20 @@ impl From<v1::ReconcileResponse> for ReconcileOutput {
             differences: fleet.differences,
             open_work: fleet.open_work,
         });
+        let unknown = found
+            .unknown_fleets
+            .into_iter()
+            .map(|fleet| UnknownFleetOutput {
+                name: fleet.name,
+                team: fleet.team,
+                provider: fleet.provider,
+                instances: fleet.instances,
+                versions: fleet.versions,
+                kept: fleet.kept,
+            });
         ReconcileOutput {
+            unknown_fleets: unknown.collect(),
+            listing_problems: found.listing_problems,
             state_at_ms: Some(found.state_at_ms).filter(|at| *at != 0),
             fleets: fleets.collect(),
             open_runs: found.open_runs,
@@ -77,7 +104,9 @@ pub async fn run(
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
     let mut found = reconcile(&client, args, true).await?;
-    let is_open = !found.fleets.is_empty() || (args.fleet.is_none() && found.state_at_ms.is_some());
+    let is_open = !found.fleets.is_empty()
+        || !found.unknown_fleets.is_empty()
+        || (args.fleet.is_none() && found.state_at_ms.is_some());
     let decides = is_open && !args.dry_run;
     if output.is_text() {
         output.one("", &found, || match is_open {
@@ -85,11 +114,16 @@ pub async fn run(
             false => "No restore is waiting for this decision.\n".to_owned(),
         })?;
     }
+    warn_of_problems(&found.listing_problems);
     if decides {
-        if !confirm_action(&question(args), args.yes)? {
+        if !confirm_action(&question(args, &found), args.yes)? {
             return Ok(DECLINED);
         }
+        let earlier = found.listing_problems;
         found = reconcile(&client, args, false).await?;
+        if found.listing_problems != earlier {
+            warn_of_problems(&found.listing_problems);
+        }
     }
     if !output.is_text() {
         output.one(
@@ -121,7 +155,24 @@ async fn reconcile(
     Ok(call.await?.into())
 }
 
-fn question(args: &Args) -> String {
+fn warn_of_problems(problems: &[String]) {
+    for problem in problems {
+        print_note(strip_control_sequences(&format!(
+            "warning: fleets from after the restored state may be missing, because {problem}. Once that is fixed, run this command again."
+        )));
+    }
+}
+
+/// Whether the decision is about nothing but unknown fleets, and gives them up.
+fn forgets_unknown(args: &Args, found: &ReconcileOutput) -> bool {
+    args.enforce && args.fleet.is_none() && found.state_at_ms.is_none()
+}
+
+fn question(args: &Args, found: &ReconcileOutput) -> String {
+    if forgets_unknown(args, found) {
+        return "Leave these fleets running, but give up their names, domains and images?"
+            .to_owned();
+    }
     let subject = match &args.fleet {
         Some(fleet) => format!("fleet {fleet}"),
         None => "all these fleets".to_owned(),
@@ -168,6 +219,25 @@ fn describe_differences(found: &ReconcileOutput) -> String {
             let _ = writeln!(text, "  open work: {}", fleet.open_work.join(", "));
         }
     }
+    for fleet in &found.unknown_fleets {
+        let UnknownFleetOutput {
+            name,
+            team,
+            provider,
+            ..
+        } = fleet;
+        let kept = if fleet.kept { ", and was kept" } else { "" };
+        let instances = format_count(fleet.instances as usize, "instance");
+        let versions = fleet.versions.join(", ");
+        let _ = writeln!(
+            text,
+            "Fleet {name} (team {team}) is not in the restored state{kept}"
+        );
+        let _ = writeln!(
+            text,
+            "  {instances} at the provider {provider}, on {versions}"
+        );
+    }
     if !found.open_runs.is_empty() {
         let _ = writeln!(text, "Open runs: {}", found.open_runs.join(", "));
     }
@@ -191,6 +261,15 @@ fn describe_result(args: &Args, found: &ReconcileOutput) -> String {
             (false, false) => writeln!(
                 text,
                 "Fleet {name} is kept as it runs, without repairs, scaling or jobs. To end that, push a commit or run `oast rollout start`."
+            ),
+        };
+    }
+    for UnknownFleetOutput { name, .. } in &found.unknown_fleets {
+        let _ = match forgets_unknown(args, found) {
+            true => writeln!(text, "Fleet {name} keeps running, and the farm ignores it."),
+            false => writeln!(
+                text,
+                "Fleet {name} is kept as it runs. To manage it again, apply its file, and then push a commit or use `oast run`."
             ),
         };
     }

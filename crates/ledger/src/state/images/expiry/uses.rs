@@ -158,6 +158,9 @@ impl Ledger {
                 self.keep_for_fleet(&mut reasons, fleet, running.unobserved.contains(name));
             }
         }
+        for (name, _, fleet) in self.unknown_fleets() {
+            reasons.keep_all(&fleet.versions, &KeepReason::Running(name.clone()));
+        }
         for (id, rollout) in self.rollouts.iter() {
             let before = rollout.before.values().flatten();
             let used = before.chain([&rollout.to]).chain(&rollout.from);

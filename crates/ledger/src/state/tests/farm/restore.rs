@@ -1,5 +1,7 @@
 //! A ledger that is older than its instances.
 
+mod unknown;
+
 use oast_model::ids::EPOCH_ORIGIN;
 
 use crate::state::tests::rollouts::releases::rotate;
@@ -14,6 +16,7 @@ fn decision(fleet: Option<&str>, enforces: bool) -> RestoreDecision {
         fleet: fleet.map(name),
         enforces,
         matching: BTreeMap::new(),
+        lost: Default::default(),
     }
 }
 

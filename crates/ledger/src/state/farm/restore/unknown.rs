@@ -1,0 +1,117 @@
+//! What the lost farm created after the restored state, and only the providers know.
+//!
+//! An unknown fleet that an operator has kept holds its name, its domains and its images until its team
+//! declares it again. It then starts in the state `kept`.
+
+use std::collections::BTreeSet;
+
+use oast_model::fleet::{ProviderInventory, UnknownFleet};
+use oast_model::ids::{ExecutionId, Seq};
+use oast_model::names::{FleetName, TeamName, WorkerName};
+use oast_model::resource::ProviderKind;
+
+use super::FleetRestore;
+use crate::state::{CommandRejection, ForeignPosition, Ledger};
+
+/// A worker's listing of a provider.
+#[derive(Clone, Debug)]
+pub struct InventoryAnswer {
+    /// Who was asked.
+    pub worker: WorkerName,
+    /// What it listed.
+    pub provider: ProviderKind,
+    /// The listing, or why there is none.
+    pub result: Result<ProviderInventory, String>,
+}
+
+impl Ledger {
+    /// What the providers have and the ledger has lost. A worker speaks only for the teams that it works
+    /// for, and a kept fleet stays until such a worker misses it.
+    pub fn lost_resources(&self, answers: &[InventoryAnswer]) -> ProviderInventory {
+        let mut unlisted = self.farm().unknown_fleets.clone();
+        let mut lost = ProviderInventory::default();
+        for answer in answers {
+            let Ok(inventory) = &answer.result else {
+                continue;
+            };
+            let speaks_for =
+                |team: &TeamName| self.works_for(answer.worker.as_str(), self.current_team(team));
+            unlisted
+                .retain(|_, fleet| fleet.provider != answer.provider || !speaks_for(&fleet.team));
+            for (name, fleet) in &inventory.unknown {
+                if speaks_for(&fleet.team) && !self.fleets.contains(name) {
+                    lost.unknown.insert(name.clone(), fleet.clone());
+                }
+            }
+            for (name, ids) in &inventory.executions {
+                let fleet = self.fleets.get(name);
+                if fleet.is_some_and(|fleet| speaks_for(&fleet.spec.team)) {
+                    for id in ids.iter().filter(|id| self.is_lost_execution(name, **id)) {
+                        lost.executions.entry(name.clone()).or_default().insert(*id);
+                    }
+                }
+            }
+        }
+        lost.unknown.extend(unlisted);
+        lost
+    }
+
+    /// Why [`Ledger::lost_resources`] may be incomplete.
+    pub fn listing_problems(&self, answers: &[InventoryAnswer]) -> Vec<String> {
+        let used = self.fleets.iter().map(|(_, fleet)| fleet.spec.provider);
+        let is_unasked =
+            |provider: &ProviderKind| answers.iter().all(|one| one.provider != *provider);
+        let unasked: BTreeSet<&str> = used.filter(is_unasked).map(ProviderKind::as_str).collect();
+        if answers.is_empty() {
+            return vec!["no worker with a provider is connected".to_owned()];
+        }
+        let unasked = unasked
+            .iter()
+            .map(|provider| format!("no worker with the provider {provider} is connected"));
+        let failed = answers.iter().filter_map(|answer| {
+            let (worker, provider) = (&answer.worker, answer.provider.as_str());
+            let reason = answer.result.as_ref().err()?;
+            Some(format!(
+                "worker {worker} cannot list the provider {provider}: {reason}"
+            ))
+        });
+        unasked.chain(failed).collect()
+    }
+
+    /// Whether a lost farm began this execution, and nothing removes its instance yet.
+    pub(super) fn is_lost_execution(&self, fleet: &FleetName, id: ExecutionId) -> bool {
+        let fleet = self.fleets.get(fleet);
+        fleet.is_some_and(|fleet| !fleet.commands.lost.contains(&id))
+            && matches!(
+                self.check_position(id.0),
+                Err(ForeignPosition::AnotherEpoch { .. })
+            )
+    }
+
+    /// The unknown fleets that an operator has kept, each with its team's present name.
+    pub(crate) fn unknown_fleets(
+        &self,
+    ) -> impl Iterator<Item = (&FleetName, &TeamName, &UnknownFleet)> {
+        let all = self.farm().unknown_fleets.iter();
+        all.map(|(name, fleet)| (name, self.current_team(&fleet.team), fleet))
+    }
+
+    /// Refuses a new fleet while it could take the name, and so the instances, of another team's lost one.
+    pub(crate) fn check_lost_names(&self, name: &FleetName) -> Result<(), CommandRejection> {
+        if !self.awaits_decision() || self.fleets.contains(name) {
+            return Ok(());
+        }
+        Err(CommandRejection::WrongState(format!(
+            "fleet `{name}` is not in the restored state: declare it after `oast operator reconcile`"
+        )))
+    }
+
+    /// Leaves the instances of a fleet that was just declared alone, if the lost farm had it.
+    pub(crate) fn keep_if_unknown(&mut self, name: &FleetName, seq: Seq) {
+        if self.farm_mut().unknown_fleets.remove(name).is_some() {
+            let fleet = self.fleets.get_mut(name).expect("it was just declared");
+            fleet.restore = Some(FleetRestore::Kept { since: seq });
+            fleet.restore_decided = Some(seq);
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Fleets and executions from after the backup.
+
+use oast_model::fleet::{ProviderInventory, UnknownFleet};
+use oast_model::ids::ExecutionId;
+use oast_model::resource::{FleetSpec, ProviderKind};
+use oast_model::task::CommandStage;
+
+use super::*;
+
+fn answer(result: Result<ProviderInventory, String>) -> [InventoryAnswer; 1] {
+    [InventoryAnswer {
+        worker: name("w1"),
+        provider: ProviderKind::Local,
+        result,
+    }]
+}
+
+fn decide_with(world: &mut World, answers: &[InventoryAnswer], enforces: bool) -> CommandReply {
+    let mut decision = decision(None, enforces);
+    decision.matching.insert(name("web-prod"), SetSizes::new());
+    decision.lost = world.ledger.lost_resources(answers);
+    act(world, "ann", Command::DecideRestore(decision)).expect("ann may")
+}
+
+fn restored() -> World {
+    let mut world = running(4);
+    let backup = back_up(&mut world);
+    restore(&mut world, &backup);
+    world
+}
+
+/// The fleet `blog` runs the oldest version.
+fn with_unknown_fleet(enforces: bool) -> World {
+    let mut world = restored();
+    let fleet = UnknownFleet {
+        provider: ProviderKind::Local,
+        team: name("payments"),
+        instances: 2,
+        versions: [world.version(1)].into(),
+        domains: vec!["blog.example".to_owned()],
+    };
+    let inventory = ProviderInventory {
+        unknown: [(name("blog"), fleet)].into(),
+        ..ProviderInventory::default()
+    };
+    decide_with(&mut world, &answer(Ok(inventory)), enforces);
+    world
+}
+
+fn declare_fleet(world: &mut World, fleet: &str) -> Result<Option<FleetRestore>, CommandRejection> {
+    let spec = FleetSpec {
+        name: name(fleet),
+        listen: None,
+        domains: vec!["blog.example".to_owned()],
+        ..prod(world).spec.clone()
+    };
+    let (resource, expected) = (Box::new(Resource::Fleet(spec)), None);
+    act(world, "ann", Command::ApplyResource { resource, expected })?;
+    Ok(world.ledger.fleets().get(fleet).expect("declared").restore)
+}
+
+#[test]
+fn an_unknown_fleet_holds_its_name_domain_and_images_until_it_is_declared() {
+    for enforces in [false, true] {
+        let mut world = with_unknown_fleet(enforces);
+        let ledger = &world.ledger;
+        assert!(
+            ledger
+                .collection_obstacle()
+                .is_some_and(|why| why.contains("`blog`"))
+        );
+        let kept = ledger.kept_versions(&name("payments"), &RunningVersions::default(), None);
+        assert_eq!(kept[&world.version(1)], KeepReason::Running(name("blog")));
+        assert_eq!(
+            ledger.key_for(ScopedKind::Fleet, &name("search"), "blog"),
+            "search/blog"
+        );
+        let refusal = declare_fleet(&mut world, "other").expect_err("the domain is taken");
+        assert!(refusal.to_string().contains("fleet `blog` has the domain"));
+        let state = declare_fleet(&mut world, "blog");
+        assert!(
+            matches!(state, Ok(Some(FleetRestore::Kept { .. }))),
+            "{state:?}"
+        );
+        assert!(world.ledger.farm().unknown_fleets.is_empty());
+    }
+}
+
+#[test]
+fn an_unknown_fleet_is_forgotten_only_if_it_is_gone_or_given_up() {
+    for (answers, enforces, stays) in [
+        (&[][..], false, true),
+        (&answer(Err("down".to_owned())), false, true),
+        (&answer(Ok(ProviderInventory::default())), false, false),
+        (&[], true, false),
+    ] {
+        let mut world = with_unknown_fleet(false);
+        let is_listed = answers.iter().any(|one| one.result.is_ok());
+        assert_eq!(world.ledger.listing_problems(answers).is_empty(), is_listed);
+        let reply = decide_with(&mut world, answers, enforces);
+        assert_eq!(reply == CommandReply::Unchanged, stays, "{answers:?}");
+        assert_eq!(world.ledger.collection_obstacle().is_some(), stays);
+    }
+}
+
+#[test]
+fn no_fleet_is_created_before_the_lost_ones_are_known() {
+    let mut world = restored();
+    let refusal = declare_fleet(&mut world, "blog").expect_err("the name may be taken");
+    assert!(refusal.to_string().contains("oast operator reconcile"));
+    decide(&mut world, None, false);
+    assert_eq!(declare_fleet(&mut world, "blog"), Ok(None));
+}
+
+#[test]
+fn the_decision_deletes_the_instance_of_a_lost_execution_and_of_no_other() {
+    let mut world = restored();
+    let last = world.ledger.farm().eras[0].last;
+    let lost = ExecutionId(Seq::from_u64(last.as_u64() + 5));
+    let ids = [ExecutionId(last), lost, ExecutionId(world.ledger.seq())];
+    let answers = answer(Ok(ProviderInventory {
+        executions: [(name("web-prod"), ids.into())].into(),
+        ..ProviderInventory::default()
+    }));
+    decide_with(&mut world, &answers, false);
+    assert_eq!(
+        decide_with(&mut world, &answers, false),
+        CommandReply::Unchanged
+    );
+    assert!(
+        world
+            .ledger
+            .tasks()
+            .keys()
+            .eq([&CommandStage::Remove.task(lost)])
+    );
+    assert!(prod(&world).has_tasks() && prod(&world).job_obstacle("migrate").is_some());
+    world.settle();
+    assert!(world.ledger.tasks().is_empty() && !prod(&world).has_tasks());
+}
