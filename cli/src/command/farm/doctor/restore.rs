@@ -22,7 +22,7 @@ pub(super) async fn of_farm(client: &FarmClient) -> Vec<PreflightFinding> {
     };
     let hold = (found.state_at_ms != 0).then(|| {
         let detail = "the farm was restored, so nothing expires and no schedule runs";
-        finding(detail.to_owned(), "decide with `oast operator reconcile`")
+        finding(detail.to_owned(), "decide with `oast operator reconcile`, and upgrade the clients that run `oast audit verify`")
     });
     let kept = found.fleets.iter().filter(|fleet| fleet.kept).map(|fleet| {
         let name = strip_control_sequences(&fleet.name);
