@@ -43,11 +43,24 @@ pub(crate) fn provider_error(doing: impl Into<String>, problem: &AzureError) -> 
 /// Maps an Azure error in a long task to an infrastructure error. The whole task is retried and
 /// resumes where it stopped, so every error except an invalid request counts as the farm's fault.
 pub(crate) fn attempt_error(doing: &str, problem: &AzureError) -> AttemptError {
-    AttemptError::errored(format!("cannot {doing}: {}", message_with_fix(problem)))
+    match problem.class {
+        ErrorClass::Transient | ErrorClass::Throttled { .. } => {
+            AttemptError::unavailable(failure_text(doing, problem))
+        }
+        _ => AttemptError::errored(failure_text(doing, problem)),
+    }
 }
 
+/// An operation that Azure has accepted is no sign of an outage, and may be costly to repeat.
 pub(crate) fn operation_attempt_error(doing: &str, error: &OperationError) -> AttemptError {
-    attempt_error(doing, error.problem())
+    match error {
+        OperationError::NotBegun { problem } => attempt_error(doing, problem),
+        _ => AttemptError::errored(failure_text(doing, error.problem())),
+    }
+}
+
+fn failure_text(doing: &str, problem: &AzureError) -> String {
+    format!("cannot {doing}: {}", message_with_fix(problem))
 }
 
 /// Azure's message, followed by the fix if one is known.
@@ -80,5 +93,32 @@ fn settings_hint(problem: &AzureError) -> &'static str {
         }
         _ if problem.message.contains("TrustedLaunch") => "; check `bake.azure.securityType`",
         _ => "",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_task_waits_for_azure_only_while_it_accepts_no_calls() {
+        let waits = |error: OperationError| {
+            matches!(
+                operation_attempt_error("publish", &error),
+                AttemptError::Unavailable { .. }
+            )
+        };
+        for (class, is_outage) in [
+            (ErrorClass::Transient, true),
+            (ErrorClass::Throttled { retry_after: None }, true),
+            (ErrorClass::Denied, false),
+            (ErrorClass::Quota, false),
+        ] {
+            let problem = AzureError::ours(class, "Code", "text");
+            assert!(!waits(OperationError::Failed {
+                problem: problem.clone()
+            }));
+            assert_eq!(waits(OperationError::NotBegun { problem }), is_outage);
+        }
     }
 }
