@@ -123,7 +123,10 @@ async fn connect_repository(
     let existing = existing.find(|(spec, _)| scoped::split_team(spec.name.as_str()).1 == name);
     let (before, revision) = match existing {
         Some(existing) => existing.clone(),
-        None => (with_connection_of(&known, fresh.clone()), 0),
+        None => {
+            check_name_is_unused(&known, &fresh)?;
+            (with_connection_of(&known, fresh.clone()), 0)
+        }
     };
     if before.url != fresh.url {
         let message = format!(
@@ -174,6 +177,41 @@ async fn connect_repository(
     Ok(ProcessExit::Failed)
 }
 
+/// The names under which a Repository's token and webhook secret are stored.
+fn secret_names(spec: &RepositorySpec) -> [String; 2] {
+    let name = scoped::split_team(spec.name.as_str()).1;
+    let prefix = &name[..name.len().min(SECRET_PREFIX_MAX)];
+    ["-git-token", WEBHOOK_SECRET_SUFFIX].map(|suffix| format!("{prefix}{suffix}"))
+}
+
+/// A deleted Repository leaves its secrets and its webhook to the other pipelines of its remote. A new
+/// one of its name would take that webhook, and send its token to that remote.
+fn check_name_is_unused(
+    known: &[(RepositorySpec, u64)],
+    new: &RepositorySpec,
+) -> Result<(), CliError> {
+    let names = secret_names(new);
+    for (other, _) in known.iter().filter(|(other, _)| other.url != new.url) {
+        let used = [
+            other.host_secret(),
+            other.credentials.as_ref(),
+            other.webhook_secret.as_ref(),
+        ];
+        let mut used = used
+            .into_iter()
+            .flatten()
+            .map(|named| named.secret.to_string());
+        if let Some(secret) = used.find(|secret| names.contains(secret)) {
+            let message = format!(
+                "repository `{}` uses the secret `{secret}` for another URL",
+                other.name
+            );
+            return Err(CliError::usage(message).hint("choose another name with --name NAME"));
+        }
+    }
+    Ok(())
+}
+
 /// Gives a further pipeline of a connected remote that connection's login and webhook.
 fn with_connection_of(known: &[(RepositorySpec, u64)], mut new: RepositorySpec) -> RepositorySpec {
     let mut known = known.iter().map(|(spec, _)| spec);
@@ -192,8 +230,7 @@ impl ConnectOptions {
         mut spec: RepositorySpec,
         has_new_login: bool,
     ) -> anyhow::Result<RepositorySpec> {
-        let name = scoped::split_team(spec.name.as_str()).1;
-        let prefix = name[..name.len().min(SECRET_PREFIX_MAX)].to_owned();
+        let [token_name, webhook_name] = secret_names(&spec);
         let is_http = spec.url.starts_with("https://") || spec.url.starts_with("http://");
         let mut host = spec.host.take().unwrap_or_default();
         host.kind = self.kind.or(host.kind);
@@ -204,7 +241,7 @@ impl ConnectOptions {
             (None, Some(id)) if has_new_login || self.app_id.is_some() => {
                 Some(secret_named(&format!("github-app-{id}-key"))?)
             }
-            (None, None) if has_new_login => Some(secret_named(&format!("{prefix}-git-token"))?),
+            (None, None) if has_new_login => Some(secret_named(&token_name)?),
             (None, _) => None,
         };
         if let Some(login) = login {
@@ -228,7 +265,7 @@ impl ConnectOptions {
         spec.webhook_secret = Some(match (app, spec.webhook_secret.take()) {
             (Some(id), _) => secret_named(&format!("github-app-{id}-webhook"))?,
             (None, Some(existing)) => existing,
-            (None, None) => secret_named(&format!("{prefix}{WEBHOOK_SECRET_SUFFIX}"))?,
+            (None, None) => secret_named(&webhook_name)?,
         });
         spec.poll = spec.poll.or(Some(SLOW_POLL));
         spec.pull_requests |= self.pull_requests;

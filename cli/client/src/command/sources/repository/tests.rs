@@ -99,3 +99,24 @@ fn a_private_address_or_ca_is_pointed_out() {
         }
     }
 }
+
+#[test]
+fn another_remote_does_not_get_the_name_whose_secrets_a_monorepo_still_uses() {
+    let first = new_repository("shop", "web", URL).unwrap();
+    let first = gitea().configure(first, true).unwrap();
+    let second = new_repository("shop", "api", URL).unwrap();
+    let left = [(with_connection_of(&[(first, 1)], second), 1)];
+    let other = "https://elsewhere.example/web.git";
+    for (name, url, is_free) in [
+        ("web", other, false),
+        ("web", URL, true),
+        ("blog", other, true),
+    ] {
+        let new = new_repository("shop", name, url).unwrap();
+        assert_eq!(
+            check_name_is_unused(&left, &new).is_ok(),
+            is_free,
+            "{name} {url}"
+        );
+    }
+}
