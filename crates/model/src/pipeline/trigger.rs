@@ -97,9 +97,9 @@ pub struct GitTrigger {
     #[serde(default)]
     #[key(GlobList(PatternSubject::Branches))]
     pub branches: Vec<String>,
-    /// File globs, such as `web/**` or `*.{css,js}`. At least one changed file must match, unless
-    /// the branch is new or its previous commit is gone. A directory name matches everything in it.
-    /// Default: all files.
+    /// File globs, such as `web/**` or `*.{css,js}`. A file that has changed since the last
+    /// successful run must match, unless the branch is new or that commit is gone. The pipeline's own
+    /// files always match. A directory name matches everything in it. Default: all files.
     #[serde(default)]
     #[key(GlobList(PatternSubject::Paths))]
     pub paths: Vec<String>,
