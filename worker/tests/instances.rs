@@ -27,6 +27,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use futures_util::StreamExt;
 use oast_artifacts::{ArtifactStore, Digest};
 use oast_daemon::clock::{SystemClock, with_timeout};
+use oast_daemon::config::ByteSize;
 use oast_daemon::health::HealthRegistry;
 use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::process::ProcessContext;
@@ -98,6 +99,9 @@ fn answer(stream: TcpStream, version: &str) -> Option<()> {
         if first.contains("/crash") {
             std::process::exit(3);
         }
+        if let Some(folder) = first.split(' ').nth(1)?.strip_prefix("/hold") {
+            hold_deleted_file(folder).ok()?;
+        }
         let is_relayed = first.contains("/outside");
         let mut line = String::new();
         while reader.read_line(&mut line).ok()? > 2 {
@@ -117,6 +121,16 @@ fn answer(stream: TcpStream, version: &str) -> Option<()> {
         .ok()?;
     }
     None
+}
+
+/// Keeps more than half of `instance_disk` in a file without a name, through two descriptors.
+fn hold_deleted_file(folder: &str) -> std::io::Result<()> {
+    let path = format!("{folder}/held");
+    let mut file = fs::File::create(&path)?;
+    fs::remove_file(&path)?;
+    file.write_all(&vec![1; 40 << 20])?;
+    std::mem::forget((file.try_clone()?, file));
+    Ok(())
 }
 
 /// What a port of the instance's own loopback address answers.
@@ -149,10 +163,11 @@ fn image(folder: &Path, idmap: IdMap) -> Result<()> {
         "run",
         "tmp",
         "srv",
-        "var",
+        "var/tmp",
     ] {
         fs::create_dir_all(base.join(name))?;
     }
+    fs::set_permissions(base.join("var/tmp"), PermissionsExt::from_mode(0o1777))?;
     for name in ["bin", "lib", "lib64"] {
         fs::create_dir_all(base.join("usr").join(name))?;
         symlink(Path::new("usr").join(name), base.join(name))?;
@@ -288,6 +303,7 @@ async fn farm(
         token_file,
         boot: BootPolicy::Units,
         permit,
+        instance_disk: Some(ByteSize::from_bytes(64 << 20)),
         ..LocalCloudConfig::default()
     };
     let idmap = IdMap::detect()?;
@@ -544,6 +560,9 @@ async fn all() -> Result<()> {
     let name = "an_instance_reaches_only_permitted_targets_and_an_app_needs_its_init";
     let outbound = an_instance_reaches_only_permitted_targets_and_an_app_needs_its_init(&folder);
     runner.run(name, outbound).await;
+    let name = "deleted_files_count_against_the_instance_that_holds_them";
+    let deleted = deleted_files_count_against_the_instance_that_holds_them(&folder);
+    runner.run(name, deleted).await;
     let kill = async { nothing_is_left_of_a_killed_cloud(&folder.join("killed"), &layers) };
     runner.run("nothing_is_left_of_a_killed_cloud", kill).await;
     Ok(runner.finish()?)
@@ -645,6 +664,32 @@ async fn an_instance_reaches_only_permitted_targets_and_an_app_needs_its_init(
         refused.reason.contains("`app` requires its own systemd"),
         "{refused}"
     );
+    farm.end().await
+}
+
+async fn deleted_files_count_against_the_instance_that_holds_them(folder: &Utf8Path) -> Result<()> {
+    let layers = Arc::new(PlainFolders(folder.join("layers")));
+    let farm = farm(&folder.join("deleted"), layers, AddressPermits::default()).await?;
+    farm.fill(3).await?;
+    let fleet = farm.provider.observe("prod").await?;
+    let hold = |id: usize, folder: &str| {
+        let direct = one(&fleet, id).and_then(|i| i.direct);
+        get(
+            direct.context("a direct address")?,
+            &format!("/hold{folder}"),
+        )
+    };
+    hold(0, "/var/tmp")?;
+    hold(0, "/dev/shm")?;
+    // Two in turn, so that the first instance is measured meanwhile.
+    for id in [1, 2] {
+        hold(id, "/var/tmp")?;
+        // It may be stopped before it answers.
+        let _ = hold(id, "/var/tmp");
+        let is_stopped = |i: &InstanceObservation| i.note.contains("wrote more than 64MiB");
+        farm.wait(|f| one(f, id).is_some_and(is_stopped)).await?;
+    }
+    ensure!(serving(&farm.provider.observe("prod").await?) == 1);
     farm.end().await
 }
 

@@ -469,11 +469,11 @@ impl ReadySandbox {
         let folders = guest_state.chain([&self.folder]).cloned().collect();
         Ok(LiveSandbox {
             outbound: (outbound, egress),
-            disk: self
-                .spec
-                .options
-                .disk
-                .map(|bytes| DiskLimit { folders, bytes }),
+            disk: self.spec.options.disk.map(|bytes| DiskLimit {
+                folders,
+                init_pid: sandbox.init_pid(),
+                bytes,
+            }),
             stop_timeout: self.stop_timeout,
             host: Arc::clone(&self.host),
             folder: self.folder.clone(),

@@ -12,6 +12,8 @@ use oast_daemon::config::ByteSize;
 use oast_daemon::task::TaskRegistry;
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags};
 
+mod deleted;
+
 const MEASURE_EVERY: Duration = Duration::from_secs(5);
 /// What an entry counts at least, so that empty files cannot use up the inodes.
 const ENTRY_BYTES: u64 = 4096;
@@ -22,6 +24,8 @@ const DEPTH_MAX: usize = 2048;
 #[derive(Clone, Debug)]
 pub(super) struct DiskLimit {
     pub(super) folders: Vec<Utf8PathBuf>,
+    /// Its process 1, whose descendants may hold deleted files.
+    pub(super) init_pid: i32,
     pub(super) bytes: u64,
 }
 
@@ -42,7 +46,11 @@ impl DiskLimit {
     }
 
     fn is_exceeded(&self) -> bool {
-        let mut left = Some(self.bytes);
+        // These come first, so that a file that is deleted meanwhile does not count twice.
+        let mut deleted = deleted::deleted_files(self.init_pid, &self.folders).into_values();
+        let mut left = deleted.try_fold(self.bytes, |left, bytes| {
+            left.checked_sub(bytes.max(ENTRY_BYTES))
+        });
         for folder in &self.folders {
             left = left.and_then(|left| room_after(folder, left));
         }
@@ -108,6 +116,7 @@ mod tests {
         sparse.set_len(1 << 30).unwrap();
         let limit = |bytes: u64| DiskLimit {
             folders: vec![root.join("absent"), root.to_owned()],
+            init_pid: i32::MAX,
             bytes,
         };
         assert!(limit(1 << 20).is_exceeded());
