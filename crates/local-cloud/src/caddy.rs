@@ -5,9 +5,9 @@
 //! ```
 //!
 //! Caddy's own configuration imports one file that is written here. It maps each domain to a
-//! balancer, and so changes with the domains and not with rollouts; a reload ends WebSockets. With
-//! a connection per request, the balancer spreads and drains requests. Caddy reads the file by itself
-//! after a reboot.
+//! balancer, and so changes with the domains and not with rollouts. A reload ends idle connections,
+//! and before Caddy 2.7 also WebSockets. With a connection per request, the balancer spreads and
+//! drains requests. Caddy reads the file by itself after a reboot.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -36,6 +36,10 @@ const EDIT_CHECK: Duration = Duration::from_secs(2);
 /// The first pause after a failure. It doubles up to [`REFRESH`].
 const RETRY: Duration = Duration::from_secs(1);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+/// Lets WebSockets outlive a reload. Caddy keeps the earlier configuration in memory for as long.
+const KEEP_STREAMS: &str = "\t\tstream_close_delay 24h\n";
+/// Earlier versions of Caddy refuse a file with [`KEEP_STREAMS`].
+const KEEP_STREAMS_SINCE: (u32, u32) = (2, 7);
 const HEADER: &str =
     "# The local cloud overwrites this file. Put your own sites into the Caddyfile.\n";
 
@@ -155,7 +159,8 @@ impl CaddyControl {
             }
         }
         routes.retain(|domain, _| !self.state.is_own_site(domain));
-        let text = sites_file(&routes);
+        let version = self.run("version", &[]).await?;
+        let text = sites_file(&routes, &String::from_utf8_lossy(&version));
         if text != written {
             self.is_loaded = false;
             let target = path.clone();
@@ -170,7 +175,7 @@ impl CaddyControl {
             return Err(format!("{} does not import {path}", self.config.config));
         }
         if !self.is_loaded {
-            self.run("reload").await?;
+            self.run_on_caddyfile("reload").await?;
             self.is_loaded = true;
         }
         self.state.served = hosts;
@@ -178,15 +183,20 @@ impl CaddyControl {
     }
 
     async fn configured_hosts(&self) -> Result<BTreeMap<String, u16>, String> {
-        let config = serde_json::from_slice(&self.run("adapt").await?);
+        let config = serde_json::from_slice(&self.run_on_caddyfile("adapt").await?);
         let config = config.map_err(|err| format!("`caddy adapt` printed no JSON: {err}"))?;
         Ok(hosts_of(&config))
     }
 
-    async fn run(&self, verb: &str) -> Result<Vec<u8>, String> {
+    async fn run_on_caddyfile(&self, verb: &str) -> Result<Vec<u8>, String> {
+        let file = self.config.config.as_str();
+        self.run(verb, &["--adapter", "caddyfile", "--config", file])
+            .await
+    }
+
+    async fn run(&self, verb: &str, options: &[&str]) -> Result<Vec<u8>, String> {
         let mut command = Command::new("caddy");
-        command.args([verb, "--adapter", "caddyfile", "--config"]);
-        command.arg(&self.config.config);
+        command.arg(verb).args(options);
         let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
         let output = with_timeout(&*self.clock, COMMAND_TIMEOUT, output).await;
         let output = output.map_err(io::Error::other).flatten();
@@ -228,7 +238,17 @@ fn hosts_of(config: &Value) -> BTreeMap<String, u16> {
     hosts
 }
 
-fn sites_file(routes: &DomainRoutes) -> String {
+/// The major and minor number in what `caddy version` prints.
+fn parse_version(text: &str) -> Option<(u32, u32)> {
+    let mut numbers = text.trim_start_matches('v').split('.');
+    Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+}
+
+fn sites_file(routes: &DomainRoutes, version: &str) -> String {
+    let streams = match parse_version(version) {
+        Some(version) if version >= KEEP_STREAMS_SINCE => KEEP_STREAMS,
+        _ => "",
+    };
     let site = |(domain, balancer): (&String, &SocketAddr)| {
         let mut balancer = *balancer;
         if balancer.ip().is_unspecified() {
@@ -238,7 +258,7 @@ fn sites_file(routes: &DomainRoutes) -> String {
             });
         }
         let transport = "\t\ttransport http {\n\t\t\tkeepalive off\n\t\t}\n";
-        format!("\n{domain} {{\n\treverse_proxy {balancer} {{\n{transport}\t}}\n}}\n")
+        format!("\n{domain} {{\n\treverse_proxy {balancer} {{\n{streams}{transport}\t}}\n}}\n")
     };
     HEADER.to_owned() + &routes.iter().map(site).collect::<String>()
 }
@@ -261,7 +281,7 @@ mod tests {
     fn a_balancer_on_all_addresses_is_reached_on_loopback() {
         let routes = [("a.example", "0.0.0.0:8081"), ("b.example", "[::]:8082")];
         let routes = routes.map(|(domain, at)| (domain.to_owned(), at.parse().unwrap()));
-        let text = sites_file(&routes.into());
+        let text = sites_file(&routes.into(), "2.6.2");
         assert!(text.contains("\na.example {\n\treverse_proxy 127.0.0.1:8081 {"));
         assert!(text.contains("\nb.example {\n\treverse_proxy [::1]:8082 {"));
     }
@@ -278,5 +298,13 @@ mod tests {
         };
         assert!(state.is_own_site("farm.example") && state.is_own_site("wiki.corp.example"));
         assert!(!state.is_own_site("shop.farm.example") && !state.is_own_site("corp.example"));
+    }
+
+    #[test]
+    fn websockets_outlive_a_reload_if_caddy_knows_how() {
+        let routes = [("a.example".to_owned(), "127.0.0.1:8081".parse().unwrap())].into();
+        let keeps = |version: &str| sites_file(&routes, version).contains("stream_close_delay");
+        assert!(keeps("2.7.0\n") && keeps("v2.11.2 h1:iOlps=\n"));
+        assert!(!keeps("2.6.2\n") && !keeps("unknown\n"));
     }
 }
