@@ -46,6 +46,7 @@ use crate::source::gap::TreeGap;
 use crate::source::triggers::asks_to_skip;
 use order::CommitOrder;
 use process::{GitCommand, ProcessError};
+use pull_request::MergeBases;
 use submodules::PinnedSubmodule;
 
 /// Output limit for a listing command.
@@ -106,6 +107,7 @@ pub struct GitFetcher {
     clock: SharedClock,
     /// Serializes the tasks for each remote.
     turns: Arc<KeyedLocks<Utf8PathBuf>>,
+    merge_bases: MergeBases,
 }
 
 /// A commit, stored.
@@ -187,6 +189,7 @@ impl GitFetcher {
             tasks,
             clock,
             turns: Arc::default(),
+            merge_bases: MergeBases::default(),
         })
     }
 
@@ -493,6 +496,18 @@ impl CommitFetch<'_> {
 
     /// Fetches a commit or branch, and waits out a rate limit.
     async fn fetch(&self, options: &[&str], what: &str) -> Result<Vec<u8>, ProcessError> {
+        match self.git.hosted_upstream(self.url) {
+            Some((name, members)) => self.receive(members, name, what).await,
+            None => self.fetch_together(options, &[what]).await,
+        }
+    }
+
+    /// Fetches several in one connection, from a remote that git itself can reach.
+    async fn fetch_together(
+        &self,
+        options: &[&str],
+        what: &[&str],
+    ) -> Result<Vec<u8>, ProcessError> {
         for pause in RATE_LIMIT_PAUSES {
             match self.fetch_once(options, what).await {
                 Err(error) if error.is_rate_limit() => {}
@@ -506,10 +521,7 @@ impl CommitFetch<'_> {
         self.fetch_once(options, what).await
     }
 
-    async fn fetch_once(&self, options: &[&str], what: &str) -> Result<Vec<u8>, ProcessError> {
-        if let Some((name, members)) = self.git.hosted_upstream(self.url) {
-            return self.receive(members, name, what).await;
-        }
+    async fn fetch_once(&self, options: &[&str], what: &[&str]) -> Result<Vec<u8>, ProcessError> {
         let mut process = self.local();
         process.args([
             "-c",
@@ -522,7 +534,8 @@ impl CommitFetch<'_> {
             "--no-auto-maintenance",
         ]);
         process.args(options.iter().copied());
-        process.args(["--", self.url, what]);
+        process.args(["--", self.url]);
+        process.args(what.iter().copied());
         if self.url.starts_with(self.git.hosted_folder().as_str()) {
             process.env("GIT_ALLOW_PROTOCOL", "file");
         }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use oast_daemon::clock::with_timeout;
+use oast_daemon::staging::remove_if_exists;
 use oast_daemon::task::run_holding;
 use oast_model::commits::{CommitGraph, HISTORY_DEPTH, LoggedCommit, log_arguments, parse_log};
 use oast_model::resource::RemoteAccess;
@@ -19,6 +20,9 @@ use super::{
 
 /// A server that cannot leave out files sends those of all commits.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// A file in the cache with the commit of the last complete fetch, which the repository's other
+/// pipelines need too. A fetch can shorten the history of every other commit.
+const LAST_FETCH_FILE: &str = "oast-history";
 
 impl GitFetcher {
     /// The history of a commit that was just fetched. If that cannot be read, the commit stands alone
@@ -155,6 +159,11 @@ impl CommitFetch<'_> {
     }
 
     async fn fetch_ancestors(&self, commit: &str) -> Result<(), AttemptError> {
+        let mark = self.cache.path.join(LAST_FETCH_FILE);
+        if std::fs::read_to_string(&mark).is_ok_and(|last| last == commit) {
+            return Ok(());
+        }
+        remove_if_exists(&mark).map_err(|error| AttemptError::error(&error))?;
         let depth = format!("--depth={HISTORY_DEPTH}");
         let mut options = vec![depth.as_str()];
         // Git cannot name a remote after a path, as a filter requires.
@@ -168,6 +177,7 @@ impl CommitFetch<'_> {
         fetched.map_err(|error| self.classify_fetch_error(&error))?;
         self.keep(commit)
             .await
-            .map_err(|error| AttemptError::error(&error))
+            .map_err(|error| AttemptError::error(&error))?;
+        std::fs::write(mark, commit).map_err(|error| AttemptError::error(&error))
     }
 }

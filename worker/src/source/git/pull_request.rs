@@ -1,14 +1,47 @@
 //! The files that a pull request changes, for path filters.
 
+use std::collections::VecDeque;
+use std::sync::{Mutex, PoisonError};
+
 use oast_daemon::task::run_holding;
 use oast_model::resource::RemoteAccess;
 use oast_model::task::RunOrigin;
 
+use super::process::ProcessError;
 use super::{CommitFetch, CommitOrder, GitFetcher, LISTING_MAX, LOCAL_TIMEOUT, is_object_id};
 use crate::runner::TaskAttempt;
 
 /// The commits of each side that are fetched in search of the one where they part.
 const DEPTHS: [&str; 2] = ["--depth=32", "--depth=512"];
+/// The searches that are remembered.
+const SEARCHES_MAX: usize = 256;
+
+/// Where a pull request leaves its target.
+#[derive(Clone, Debug)]
+enum MergeBase {
+    Commit(String),
+    /// Not within [`DEPTHS`].
+    TooFar,
+}
+
+/// The latest searches, which the other pipelines of a repository would repeat. The cache cannot
+/// answer by itself: where its history is cut off, git may find an older common commit.
+#[derive(Debug, Default)]
+pub(super) struct MergeBases(Mutex<VecDeque<(String, MergeBase)>>);
+
+impl MergeBases {
+    fn get(&self, key: &str) -> Option<MergeBase> {
+        let searches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let search = searches.iter().find(|(known, _)| known == key);
+        search.map(|(_, base)| base.clone())
+    }
+
+    fn insert(&self, key: String, base: MergeBase) {
+        let mut searches = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        searches.push_front((key, base));
+        searches.truncate(SEARCHES_MAX);
+    }
+}
 
 impl GitFetcher {
     /// The files in which a pushed commit differs from any of these earlier ones; `None` if unknown.
@@ -54,28 +87,50 @@ impl GitFetcher {
             .at_head_remote(origin)
             .ok()?;
         let path = self.cache_path(attempt, &order);
+        let key = format!("{path} {target} {}", order.commit);
         let turn = self.turns.take(path.clone()).await;
         let compare = async {
             let remote = self.open(path, attempt, &order).await.ok()?;
             let head = remote.fetch(self, attempt, &order);
-            let base = CommitFetch {
-                url,
-                ..remote.fetch(self, attempt, &order)
-            };
-            for depth in DEPTHS {
-                head.fetch(&[depth], order.commit).await.ok()?;
-                base.fetch(&[depth], target).await.ok()?;
-                if let Some(start) = head.merge_base(target, order.commit).await {
-                    return head.changed(&start, order.commit).await;
+            let base = match self.merge_bases.get(&key) {
+                Some(base) => base,
+                None => {
+                    let base = head.find_merge_base(order.commit, url, target).await.ok()?;
+                    self.merge_bases.insert(key, base.clone());
+                    base
                 }
+            };
+            match base {
+                MergeBase::Commit(start) => head.changed(&start, order.commit).await,
+                MergeBase::TooFar => None,
             }
-            None
         };
         run_holding(turn, compare).await
     }
 }
 
 impl CommitFetch<'_> {
+    /// `url` is the remote of `target`, which a fork's may differ from.
+    async fn find_merge_base(
+        &self,
+        head: &str,
+        url: &str,
+        target: &str,
+    ) -> Result<MergeBase, ProcessError> {
+        for depth in DEPTHS {
+            if url == self.url {
+                self.fetch_together(&[depth], &[head, target]).await?;
+            } else {
+                self.fetch(&[depth], head).await?;
+                CommitFetch { url, ..*self }.fetch(&[depth], target).await?;
+            }
+            if let Some(start) = self.merge_base(target, head).await {
+                return Ok(MergeBase::Commit(start));
+            }
+        }
+        Ok(MergeBase::TooFar)
+    }
+
     async fn merge_base(&self, one: &str, other: &str) -> Option<String> {
         let mut process = self.local();
         process.args(["merge-base", one, other]);

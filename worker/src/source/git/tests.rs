@@ -3,6 +3,7 @@ use std::process::Command;
 use oast_artifacts::SegmentKey;
 use oast_daemon::clock::SystemClock;
 use oast_model::ids::{LeaseToken, Seq, TaskId};
+use oast_model::task::{PullRequestHead, RunRef};
 use oast_sandbox::proxy::policy::EgressPolicy;
 use tokio_util::sync::CancellationToken;
 
@@ -337,4 +338,67 @@ async fn a_commit_whose_history_cannot_be_read_has_an_unknown_order() {
         graph.relation(&commit, &first),
         oast_model::commits::CommitRelation::Unknown
     );
+}
+
+#[tokio::test]
+async fn only_the_first_pipeline_asks_the_remote_what_a_pull_request_changes() {
+    let bench = Bench::new();
+    let start = bench.fetch("one").await;
+    let target = bench.fetch("two").await;
+    bench.call(&["switch", "--quiet", "--create", "notes", &start]);
+    std::fs::write(bench.remote().join("notes"), "text").unwrap();
+    let head = bench.fetch("one").await;
+    let changed = async |target: &str| {
+        let pull = PullRequestHead {
+            number: 1,
+            title: String::new(),
+            author: String::new(),
+            source_branch: "notes".to_owned(),
+            target_branch: "main".to_owned(),
+            is_fork: false,
+            fetch_ref: "refs/heads/notes".to_owned(),
+            fetch_url: None,
+            link: String::new(),
+        };
+        let origin = RunOrigin::Git {
+            url: bench.remote().into_string(),
+            branch: "notes".to_owned(),
+            commit: head.clone(),
+            before: Some(target.to_owned()),
+            credentials: None,
+            reference: RunRef::PullRequest(Box::new(pull)),
+        };
+        let (git, access) = (&bench.git, RemoteAccess::default());
+        git.commit(&bench.attempt, &origin, &access).await.unwrap();
+        git.changed_by_pull_request(&bench.attempt, &origin, &access)
+            .await
+    };
+    assert_eq!(changed(&target).await.unwrap(), ["notes"]);
+    let away = bench.root.join("away");
+    std::fs::rename(bench.remote(), &away).unwrap();
+    assert_eq!(changed(&target).await.unwrap(), ["notes"]);
+    // Another target needs its own search, and an outage is not remembered.
+    assert_eq!(changed(&head).await, None);
+    std::fs::rename(away, bench.remote()).unwrap();
+    assert_eq!(changed(&head).await, Some(Vec::new()));
+}
+
+#[tokio::test]
+async fn only_the_first_pipeline_asks_the_remote_for_a_commits_history() {
+    let bench = Bench::new();
+    let (first, commit) = (bench.fetch("one").await, bench.fetch("two").await);
+    let origin = RunOrigin::Git {
+        url: bench.remote().into_string(),
+        branch: "main".to_owned(),
+        commit,
+        before: None,
+        credentials: None,
+        reference: Default::default(),
+    };
+    let access = RemoteAccess::default();
+    for _ in 0..2 {
+        let graph = bench.git.history(&bench.attempt, &origin, &access).await;
+        assert!(graph.unwrap().contains(&first));
+        remove_if_exists(&bench.remote()).unwrap();
+    }
 }
