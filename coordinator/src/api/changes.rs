@@ -288,7 +288,7 @@ impl ChangesApi {
                     return Ok(None);
                 }
                 let may = |team: &TeamName| {
-                    filter.team(team) && caller.can_view_record(view, team, change.seq)
+                    filter.team(view, team) && caller.can_view_record(view, team, change.seq)
                 };
                 Ok(match &change.state {
                     Some(ObjectState::Deleted(team)) => {
@@ -315,7 +315,7 @@ impl ChangesApi {
         caller: &ApiCaller,
     ) -> Result<bool, Status> {
         let rollout = &record.rollout;
-        let own = filter.team(&rollout.team)
+        let own = filter.team(view, &rollout.team)
             && caller.can_view_record(view, &rollout.team, rollout.id.0)
             && filter.run.is_none_or(|run| rollout.run == Some(run))
             && filter
@@ -396,8 +396,10 @@ impl ChangeFilter {
         self.kinds.is_empty() || self.kinds.contains(kind)
     }
 
-    fn team(&self, team: &TeamName) -> bool {
-        self.team.as_ref().is_none_or(|wanted| wanted == team)
+    /// The filter or the change may be older than a rename.
+    fn team(&self, view: &FarmView, team: &TeamName) -> bool {
+        let is_same = |wanted: &TeamName| view.current_team(wanted) == view.current_team(team);
+        self.team.as_ref().is_none_or(is_same)
     }
 
     /// Whether the filter restricts the pipeline, repository or branch.
@@ -419,7 +421,7 @@ impl ChangeFilter {
     }
 
     fn matches_run(&self, view: &FarmView, record: &RunRecord, caller: &ApiCaller) -> bool {
-        self.team(&record.run.team)
+        self.team(view, &record.run.team)
             && caller.can_view_record(view, &record.run.team, record.run.id.0)
             && self.matches_names(&names_of(&record.run))
     }

@@ -200,3 +200,36 @@ async fn an_out_of_range_watch_position_is_refused_with_the_newest_position() {
         assert_eq!(info.metadata["newest_seq"], newest.to_string());
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_of_one_team_follows_its_rename() {
+    let member = Member::with_two_teams().await;
+    let from = member.farm.view().seq().as_u64();
+    let of_team = async |team: &str| {
+        let filter = v1::WatchFilter {
+            team: team.to_owned(),
+            ..v1::WatchFilter::default()
+        };
+        watch(&member, from, filter).await.unwrap()
+    };
+    let live = of_team("payments").await;
+    let (first, reason) = (run(&member, 'a').await, "enough".to_owned());
+    member.lead(Command::CancelRun { run: first, reason }).await;
+    let rename = v1::RenameTeamRequest {
+        team: "payments".into(),
+        new_name: "billing".into(),
+        ..v1::RenameTeamRequest::default()
+    };
+    member.resources(ADMIN).rename_team(rename).await.unwrap();
+    let second = run(&member, 'b').await;
+    let until = member.farm.view().seq();
+    let wanted = [
+        format!("{first} source"),
+        format!("{first} cancelled"),
+        format!("{second} source"),
+    ];
+    for mut stream in [live, of_team("billing").await] {
+        assert_eq!(told(&mut stream, until).await.0, wanted);
+    }
+    assert!(told(&mut of_team("ads").await, until).await.0.is_empty());
+}
