@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use oast_artifacts::StoreBackend;
+use oast_artifacts::{BackendError, BackendErrorKind, CollectionGuard, StoreBackend};
 use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::random;
 use oast_daemon::task::TaskRegistry;
@@ -493,6 +493,20 @@ impl FolderGate {
             fault = hang => Err(fault),
             done = work => Ok(done),
         }
+    }
+}
+
+impl CollectionGuard for FolderGate {
+    fn confirm_owner(&self) -> Result<(), BackendError> {
+        let expected = self.expected().clone();
+        let verified = match expected {
+            Some(ExpectedStore::Account(account)) => account.compare(),
+            Some(other) => other.verify(self.0.kind),
+            None => Ok(()),
+        };
+        verified.map_err(|fault| {
+            BackendError::new(BackendErrorKind::Other, "collect", "the store", fault)
+        })
     }
 }
 

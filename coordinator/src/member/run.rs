@@ -257,6 +257,7 @@ async fn run_member(
     let backend = farm.accounts().open_place(&place);
     let backend = backend.map_err(RunError::StorePlace)?;
     let artifacts = ArtifactStore::on_backend(backend, &local).map_err(RunError::Store)?;
+    let artifacts = artifacts.with_collection_guard(Arc::new(farm.store().clone()));
     let health = HealthRegistry::default();
     let location = StoreLocation {
         artifacts: artifacts.clone(),

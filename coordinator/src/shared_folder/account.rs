@@ -235,7 +235,9 @@ impl ExpectedAccount {
 
 #[cfg(test)]
 mod tests {
-    use oast_artifacts::MemoryBackend;
+    use std::time::{Duration, SystemTime};
+
+    use oast_artifacts::{ArtifactStore, LocalSpace, MemoryBackend};
     use oast_daemon::clock::SystemClock;
 
     use super::*;
@@ -287,5 +289,46 @@ mod tests {
         take_over_account(&*backend, &id, "demo").unwrap();
         gate.check().await.unwrap();
         assert!(!gate.is_account_refused());
+    }
+
+    #[test]
+    fn a_take_over_ends_a_collection_that_has_begun() {
+        let (backend, folder) = (
+            Arc::new(MemoryBackend::default()),
+            tempfile::tempdir().unwrap(),
+        );
+        let id = claim_account(&*backend, "demo").unwrap();
+        let gate = FolderGate::new(FolderKind::Artifacts, SystemClock::shared());
+        gate.expect_account(Arc::<MemoryBackend>::clone(&backend), &id, "demo");
+        let local = LocalSpace::new(folder.path().to_str().unwrap());
+        let store = ArtifactStore::on_backend(Arc::<MemoryBackend>::clone(&backend), &local);
+        let store = store.unwrap().with_collection_guard(Arc::new(gate));
+        store
+            .put_bytes(b"only the restored farm needs this")
+            .unwrap();
+        // The owner changes while the collection reads its roots.
+        let roots = |owner: &'static str| {
+            let (backend, id) = (&backend, &id);
+            std::iter::from_fn(move || {
+                take_over_account(&**backend, id, owner).unwrap();
+                None
+            })
+        };
+        let later = SystemTime::UNIX_EPOCH + Duration::from_secs(1 << 33);
+        store
+            .collect(roots(RESTORED), later, Duration::ZERO)
+            .unwrap_err();
+        let collected = store.collect(roots("demo"), later, Duration::ZERO).unwrap();
+        assert_eq!(collected.moved.files, 2);
+        let refusal = store.purge(roots(RESTORED), later, None).unwrap_err();
+        assert!(error_chain(&refusal).to_string().contains(RESTORED));
+        assert_eq!(
+            store
+                .purge(roots("demo"), later, None)
+                .unwrap()
+                .removed
+                .files,
+            2
+        );
     }
 }

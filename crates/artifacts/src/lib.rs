@@ -58,8 +58,8 @@ pub use remote::{
     pack_digests, unpack_digests,
 };
 pub use store::{
-    ArtifactStore, CollectionStats, LocalSpace, PurgeStats, ReadWrapper, ReplacedBackend,
-    StoreError, StoreObject, SweepStats, find_addresses,
+    ArtifactStore, CollectionGuard, CollectionStats, LocalSpace, PurgeStats, ReadWrapper,
+    ReplacedBackend, StoreError, StoreObject, SweepStats, find_addresses,
 };
 pub use tree::{
     EntryKind, FileSource, InvalidPath, SourceFile, SourceTree, TreeEntry, TreeError, normal_path,

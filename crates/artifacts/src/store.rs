@@ -42,7 +42,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use oast_types::digest::Digest;
 
 pub(crate) use batch::{ChunkBatch, write_atomically};
-pub use collect::{CollectionStats, PurgeStats};
+pub use collect::{CollectionGuard, CollectionStats, PurgeStats};
 pub use mark::find_addresses;
 pub(crate) use placement::Placement;
 pub use placement::{LocalSpace, ReplacedBackend};
@@ -179,6 +179,7 @@ pub struct ArtifactStore {
     shipment: Option<Arc<Mutex<Shipment>>>,
     writable: bool,
     around_reads: ReadWrapper,
+    collection_guard: Option<Arc<dyn CollectionGuard>>,
 }
 
 /// Calls its argument exactly once.

@@ -17,8 +17,10 @@
 //!   their chunks. A writer checks its chunks again after it has written a manifest (presence.rs).
 //!   One of the two notices the other.
 
+use std::fmt;
 use std::fs;
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use camino::Utf8Path;
@@ -39,6 +41,15 @@ const DELETE_THREADS: usize = 4;
 /// Members forget the chunks that a collection moved only when it ends, and an account has its own
 /// clock. A purge allows this much for both.
 const PURGE_MARGIN: Duration = Duration::from_secs(10 * 60);
+
+/// Ends a collection whose store has passed to another owner, of whose roots it knows nothing.
+pub trait CollectionGuard: fmt::Debug + Send + Sync {
+    /// Called before each page of moves and each batch of deletions. May block.
+    ///
+    /// # Errors
+    /// The store is not known to be the caller's.
+    fn confirm_owner(&self) -> Result<(), BackendError>;
+}
 
 /// Statistics from [`ArtifactStore::collect`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -77,6 +88,7 @@ struct ExpiredObject {
 /// One pass over all manifests and chunks.
 struct CollectionPass<'a> {
     placement: &'a Placement,
+    guard: Option<&'a dyn CollectionGuard>,
     marked: MarkSet,
     /// What the remaining unmarked manifests refer to.
     spared: MarkSet,
@@ -89,6 +101,7 @@ struct CollectionPass<'a> {
 impl Placement {
     fn collect(
         &self,
+        guard: Option<&dyn CollectionGuard>,
         roots: impl Iterator<Item = Digest>,
         stored_since: SystemTime,
         mut fate: impl FnMut(&ObjectInfo) -> GarbageFate,
@@ -98,6 +111,7 @@ impl Placement {
         }
         let mut pass = CollectionPass {
             placement: self,
+            guard,
             marked: MarkSet::default(),
             spared: MarkSet::default(),
             expired: Vec::new(),
@@ -124,6 +138,10 @@ impl Placement {
 }
 
 impl CollectionPass<'_> {
+    fn confirm_owner(&self) -> Result<(), BackendError> {
+        self.guard.map_or(Ok(()), CollectionGuard::confirm_owner)
+    }
+
     fn visit(
         &mut self,
         page: Vec<ObjectInfo>,
@@ -152,7 +170,8 @@ impl CollectionPass<'_> {
                 self.delete_expired()?;
             }
         }
-        if self.failed_move.is_none() {
+        if self.failed_move.is_none() && !moves.is_empty() {
+            self.confirm_owner()?;
             self.failed_move = self.apply_moves(&moves).err();
         }
         Ok(())
@@ -194,6 +213,7 @@ impl CollectionPass<'_> {
         let batches: Vec<&[ExpiredObject]> = expired.chunks(DELETE_BATCH).collect();
         let threads = placement.threads().min(DELETE_THREADS);
         let deleted = map_on_threads(threads, &batches, |batch| {
+            self.confirm_owner()?;
             let versions = batch
                 .iter()
                 .map(|one| (one.object.name(), Some(one.version.clone())));
@@ -211,6 +231,13 @@ impl CollectionPass<'_> {
 }
 
 impl ArtifactStore {
+    /// Makes the collections and purges of this handle and its later clones ask `guard`.
+    #[must_use]
+    pub fn with_collection_guard(mut self, guard: Arc<dyn CollectionGuard>) -> Self {
+        self.collection_guard = Some(guard);
+        self
+    }
+
     /// Moves objects to the trash if they are unreachable from `roots` and were not stored within
     /// `unused`, and deletes old trash. Blocks while it reads every live list and manifest.
     ///
@@ -227,8 +254,9 @@ impl ArtifactStore {
     ) -> Result<CollectionStats, StoreError> {
         let before = now.checked_sub(unused).unwrap_or(SystemTime::UNIX_EPOCH);
         let is_expired = |since| now.duration_since(since).is_ok_and(|age| age >= QUARANTINE);
+        let guard = self.collection_guard.as_deref();
         self.placement()
-            .collect(roots, before, |info| match info.trashed {
+            .collect(guard, roots, before, |info| match info.trashed {
                 Some(since) if is_expired(since) => GarbageFate::Delete,
                 None if info.modified < before => GarbageFate::Trash(now),
                 _ => GarbageFate::Stay,
@@ -255,7 +283,8 @@ impl ArtifactStore {
         } else {
             PURGE_MARGIN
         };
-        let purged = placement.collect(roots, stored_since, |info| {
+        let guard = self.collection_guard.as_deref();
+        let purged = placement.collect(guard, roots, stored_since, |info| {
             if info.trashed.is_none() {
                 return GarbageFate::Stay;
             }

@@ -162,6 +162,7 @@ impl ArtifactStore {
             shipment: None,
             writable: true,
             around_reads: |read| read(),
+            collection_guard: None,
         }
     }
 
