@@ -166,6 +166,10 @@ rejections! {
         409 "PropertyChangeNotAllowed",
         "Changing property 'osDisk.diskSizeGB' is not allowed.",
         STRICTER_READING;
+    CustomData: "The custom data of a VM changes",
+        409 "PropertyChangeNotAllowed",
+        "Changing property 'osProfile.customData' is not allowed.",
+        "unconfirmed wording; rule: Azure/acs-engine#132";
     UniformDeleteOption: "A data disk of a Uniform set has a delete option",
         400 "InvalidParameter",
         "Parameter 'dataDisk.deleteOption' is not allowed.",

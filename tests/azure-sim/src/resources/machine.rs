@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::{Rules, capacity, provisioning, start_action, tick_at};
 use crate::kind::Kind;
 use crate::operations::Operation;
+use crate::rejections::AzureRejection;
 use crate::state::{Act, Power, State, Tick, Vm};
 use crate::store::{Resource, key};
 use crate::time::Moment;
@@ -116,6 +117,7 @@ impl Rules for Machines {
         if spot {
             json::default(body, "properties.evictionPolicy", "Deallocate");
         }
+        let custom_data = json::text(body, "properties.osProfile.customData").map(str::to_owned);
         let Some(old) = old else {
             capacity::admit(world, &call.target.subscription, &place, &size, spot, 1)?;
             super::set::flexible::joinable(world, body)?;
@@ -130,11 +132,14 @@ impl Rules for Machines {
                 since: world.now,
                 eviction: None,
                 boots: 1,
+                custom_data,
             })));
         };
         if is_generalized(old) {
             return Err(generalized_error("update", &old.name));
         }
+        let differs = vm(old).is_some_and(|vm| vm.custom_data != custom_data);
+        AzureRejection::CustomData.when(custom_data.is_some() && differs, world, &[])?;
         let before = json::text(&old.body, "properties.hardwareProfile.vmSize");
         if before != Some(&size) {
             capacity::admit(world, &call.target.subscription, &place, &size, spot, 1)?;

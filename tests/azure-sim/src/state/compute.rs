@@ -36,6 +36,8 @@ pub struct Vm {
     pub eviction: Option<(String, Moment)>,
     /// Boots since creation, including reimages.
     pub boots: u64,
+    /// What it was created with, which no response contains.
+    pub custom_data: Option<String>,
 }
 
 /// The service's internal state for a scale set.

@@ -129,6 +129,13 @@ fn provoke(b: &mut Bench, rejection: AzureRejection) -> Reply {
             attached(b, &[]),
             ("properties.storageProfile.osDisk.diskSizeGB", json!(64)),
         ],
+        CustomData => {
+            let data = |text: &str| [("properties.osProfile.customData", json!(text))];
+            assert_eq!(vm(b, "vm", &data("b25l")).status, 201);
+            assert_eq!(vm(b, "vm", &[]).status, 200);
+            assert_eq!(vm(b, "vm", &data("b25l")).status, 200);
+            return vm(b, "vm", &data("dHdv"));
+        }
         DiskInUse => {
             let changes = vec![attached(b, &[])];
             vm(b, "owner", &changes);
