@@ -14,11 +14,12 @@ mod store;
 mod upkeep;
 
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 use std::path::Path;
 
 use oast_client::client::FarmClient;
 use oast_client::command::block_on;
-use oast_client::command::farm::doctor::Args;
+use oast_client::command::farm::doctor::{Args, DEFAULT_DATA_DIR};
 use oast_client::command::farm::quickstart::PORT_BASE;
 use oast_client::context::{ConnectArgs, saved_contexts};
 use oast_client::output::{DECLINED, strip_control_sequences};
@@ -43,6 +44,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         cgroup::restart_in_user_scope(&exe)?;
     }
     let fleets = create::fleets(&args.check)?;
+    let mut is_only_client = false;
     let mut findings = block_on(async {
         if let Some(config) = &args.azure {
             return check_azure_access(config, &fleets).await;
@@ -72,6 +74,8 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         }
         if has_farm {
             relate_to_running_farm(&mut findings, &exe, &args.data);
+            let client = args.connect.client()?;
+            is_only_client = relate_to_remote_farm(&mut findings, client.addresses(), &args.data);
         } else if let Err(taken) = check_ports(port_base) {
             findings.push(new_finding(
                 "ports",
@@ -110,6 +114,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         let has_farm = (findings.iter())
             .any(|finding| finding.name == "farm" && finding.outcome == PreflightOutcome::Passed);
         let good = match (&args.azure, &args.config) {
+            (None, None) if is_only_client => "This machine can use the farm, but cannot run one.",
             (None, None) if is_limited => "This machine can run a farm, within the limits above.",
             (None, None) if has_farm => "This machine can run a farm.",
             (None, None) => "This machine can run a farm. To start one: oast quickstart",
@@ -139,6 +144,37 @@ fn relate_to_running_farm(findings: &mut [PreflightFinding], exe: &Path, data: &
             finding.outcome = PreflightOutcome::Limited;
         }
     }
+}
+
+/// The client of a farm on other hosts needs nothing that quickstart needs, unless it asks about a
+/// data directory. Returns whether a failure became a limit.
+fn relate_to_remote_farm(
+    findings: &mut [PreflightFinding],
+    members: &[String],
+    data: &Path,
+) -> bool {
+    let is_local = |member: &String| {
+        let member = member
+            .rsplit("://")
+            .next()
+            .unwrap_or(member)
+            .trim_end_matches('/');
+        member.starts_with("localhost:")
+            || member
+                .parse()
+                .is_ok_and(|at: SocketAddr| at.ip().is_loopback())
+    };
+    if members.iter().any(is_local) || data != Path::new(DEFAULT_DATA_DIR) {
+        return false;
+    }
+    let has_failure = !preflight::can_run_farm(findings);
+    for finding in findings {
+        if finding.outcome == PreflightOutcome::Failed {
+            finding.outcome = PreflightOutcome::Limited;
+            finding.call += " (only a farm on this machine needs this)";
+        }
+    }
+    has_failure
 }
 
 /// Checks a worker's Azure access.
@@ -433,5 +469,31 @@ mod tests {
             strip_control_sequences(&format_findings(&findings, "")),
             "ok       git        git version 2\nFAILED   newuidmap  not found in PATH\n         fix: sudo apt install uidmap\n\n1 check failed. See the fix above.\n"
         );
+    }
+
+    #[test]
+    fn what_quickstart_lacks_does_not_fail_the_client_of_a_remote_farm() {
+        for (member, data, passes) in [
+            ("farm.example.com:443", DEFAULT_DATA_DIR, true),
+            ("farm.example.com:443", "/srv/trial", false),
+            ("127.0.0.1:7443", DEFAULT_DATA_DIR, false),
+            ("https://[::1]:7443/", DEFAULT_DATA_DIR, false),
+            ("localhost:7443", DEFAULT_DATA_DIR, false),
+        ] {
+            let mut findings = [new_finding(
+                "disk",
+                PreflightOutcome::Failed,
+                "1 GiB free".into(),
+                None,
+            )];
+            let is_only_client =
+                relate_to_remote_farm(&mut findings, &[member.to_owned()], Path::new(data));
+            assert_eq!(is_only_client, passes, "{member} {data}");
+            assert_eq!(
+                preflight::can_run_farm(&findings),
+                passes,
+                "{member} {data}"
+            );
+        }
     }
 }

@@ -5,6 +5,9 @@ use std::path::PathBuf;
 use crate::context::ConnectArgs;
 use crate::output::OutputArgs;
 
+/// Where quickstart keeps its farm.
+pub const DEFAULT_DATA_DIR: &str = ".oast/quickstart";
+
 /// Check this machine's prerequisites and suggest fixes
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -13,7 +16,7 @@ pub struct Args {
         long = "data-dir",
         alias = "data",
         value_name = "DIR",
-        default_value = ".oast/quickstart"
+        default_value = DEFAULT_DATA_DIR
     )]
     pub data: PathBuf,
     /// Check this host against a member or worker configuration instead
