@@ -12,6 +12,7 @@
 mod differences;
 mod numbers;
 mod rescan;
+mod triggers;
 mod unknown;
 
 use std::collections::BTreeMap;
@@ -315,6 +316,7 @@ pub(crate) fn apply_decision(
         if !decision.enforces {
             forget_open_work(ledger, cx, &reason);
         }
+        ledger.skip_missed_triggers(cx.now);
         release_open_work(ledger, cx);
     }
     Ok(CommandReply::Done)

@@ -375,6 +375,7 @@ pub(crate) fn advance_channel(
     if let Some(before) = before.filter(|_| remembers) {
         record.before.insert(channel.clone(), before);
     }
+    ledger.skip_repeated_triggers(run, &version.image, channel);
 }
 
 /// The user who pushed a run's commit, while its branch still points to it. This covers runs that a

@@ -494,12 +494,29 @@ fn a_kept_fleet_without_a_release_is_deleted_like_one_that_serves() {
     assert!(prod(&world).deleting, "its sets are deleted first");
 }
 
+fn polled() -> World {
+    let mut world = running(1);
+    let poll = Some(TimeSpan::from_secs(60));
+    sources::pull_requests::declare(&mut world, |spec| spec.poll = poll);
+    world
+}
+
+fn end_scan(world: &mut World) {
+    world.farm(Command::ObserveRefs {
+        repository: name("web"),
+        refs: BTreeMap::new(),
+        looked: RefLookup {
+            ends_restore_scan: true,
+            ..RefLookup::default()
+        },
+        trace: None,
+    });
+}
+
 #[test]
 fn a_head_that_is_first_seen_after_the_decision_is_no_new_push() {
     for is_baked in [false, true] {
-        let mut world = running(1);
-        let poll = Some(TimeSpan::from_secs(60));
-        sources::pull_requests::declare(&mut world, |spec| spec.poll = poll);
+        let mut world = polled();
         let backup = back_up(&mut world);
         deploy(&mut world, "c2");
         move_to(&mut world, 1, true);
@@ -510,18 +527,51 @@ fn a_head_that_is_first_seen_after_the_decision_is_no_new_push() {
         if is_baked {
             world.settle();
         }
-        world.farm(Command::ObserveRefs {
-            repository: name("web"),
-            refs: BTreeMap::new(),
-            looked: RefLookup {
-                ends_restore_scan: true,
-                ..RefLookup::default()
-            },
-            trace: None,
-        });
+        end_scan(&mut world);
         world.settle();
         assert_eq!(serving(&world), [1; 3]);
         deploy(&mut world, "c3");
         assert_eq!(serving(&world), [newest(&world); 3]);
+    }
+}
+
+#[test]
+fn no_trigger_repeats_a_run_of_the_lost_farm() {
+    for is_found_in_the_hold in [false, true] {
+        let mut world = polled();
+        let (backup_at, key) = (back_up(&mut world).1, (name("payments"), name("api")));
+        let base = BaseState {
+            image: name("web"),
+            channel: name("candidate"),
+            baked: Some(1),
+        };
+        let state = CronState {
+            crons: vec![("0 * * * *".to_owned(), "UTC".to_owned())],
+            submit: submission(b"api"),
+            fired: backup_at,
+            base: Some(base),
+            copies: Vec::new(),
+            of_default: false,
+        };
+        world.ledger.crons.insert(key, state);
+        let backup = back_up(&mut world);
+        restore(&mut world, &backup);
+        if is_found_in_the_hold {
+            end_scan(&mut world);
+            deploy(&mut world, "c2");
+            decide(&mut world, None, false);
+        } else {
+            decide(&mut world, None, false);
+            deploy(&mut world, "c2");
+            end_scan(&mut world);
+        }
+        let fire = || Command::FireCron {
+            pipeline: name("api"),
+            team: name("payments"),
+            due: backup_at + DAY / 2,
+        };
+        assert_eq!(world.farm(fire()), CommandReply::Unchanged);
+        deploy(&mut world, "c3");
+        assert!(matches!(world.farm(fire()), CommandReply::Run(_)));
     }
 }
