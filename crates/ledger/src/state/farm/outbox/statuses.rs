@@ -169,6 +169,10 @@ fn report_of(ledger: &Ledger, run: &Run, tasks: &[Task], log_lines: bool) -> Rep
     });
     if ending == EndStatus::Succeeded {
         report.version = run.version().cloned();
+        let code = run.reason.as_ref().and_then(EndReason::code);
+        if matches!(code.as_deref(), Some(ReasonCode::OnlyPublished { .. })) {
+            report.stage = StageKind::Publish;
+        }
         return report;
     }
     if ending == EndStatus::Failed {

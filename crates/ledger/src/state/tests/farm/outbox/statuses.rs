@@ -3,6 +3,7 @@
 use oast_model::task::PullRequestHead;
 
 use super::*;
+use crate::state::tests::farm::restore::{back_up, decide, restore};
 use crate::state::tests::sources::pull_requests::report;
 
 fn farm() -> (World, Courier) {
@@ -505,4 +506,18 @@ fn on_azure_devops_each_pull_request_of_a_commit_gets_its_result() {
         });
     let passed = |number: u64| (Some(number), "Passed".to_owned());
     assert_eq!(results.collect::<Vec<_>>(), [passed(1), passed(2)]);
+}
+
+#[test]
+fn a_run_that_only_publishes_is_not_called_rolled_out() {
+    let (mut world, mut courier) = farm();
+    world.farm(Command::RaiseVersion { to: VERSION });
+    let backup = back_up(&mut world);
+    restore(&mut world, &backup);
+    world.push("c1");
+    courier.settle(&mut world);
+    decide(&mut world, None, false);
+    courier.settle(&mut world);
+    let number = world.ledger.next_number(0);
+    assert_eq!(courier.status("c1"), format!("Published web:{number}"));
 }
