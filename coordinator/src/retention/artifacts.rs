@@ -147,14 +147,8 @@ impl ArtifactCollector {
     }
 }
 
-/// Deletes unreferenced artifacts and unpublished layers that are older than `keep`, without the
-/// days in the trash.
-pub async fn collect_now(
-    farm: &LedgerClient,
-    store: &ArtifactStore,
-    tasks: &TaskRegistry,
-    keep: Duration,
-) -> Result<PurgeStats, Status> {
+/// Refuses a collection that must not begin.
+pub async fn check_collection(farm: &LedgerClient) -> Result<(), Status> {
     if let Some(obstacle) = farm.read().await?.collection_obstacle() {
         let message = format!("nothing is collected, because {obstacle}");
         return Err(status::with_reason(
@@ -172,7 +166,17 @@ pub async fn collect_now(
             message,
         ));
     }
-    farm.store().recheck().await?;
+    Ok(farm.store().recheck().await?)
+}
+
+/// Deletes unreferenced artifacts and unpublished layers that are older than `keep`, without the
+/// days in the trash. [`check_collection`] must have passed.
+pub async fn collect_now(
+    farm: &LedgerClient,
+    store: &ArtifactStore,
+    tasks: &TaskRegistry,
+    keep: Duration,
+) -> Result<PurgeStats, Status> {
     loop {
         let view = farm.read().await?;
         let keys = unpublished_layers(&view, keep, farm.clock().wall());

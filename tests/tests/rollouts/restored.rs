@@ -81,6 +81,8 @@ async fn play(stage: &Stage) -> Result<()> {
         Ok(seen(is_listed.then_some(()), listed))
     })
     .await?;
+    let compare = ["audit", "verify", "--export", &export];
+    cli.run(&compare)?.failed(1, &["reports a restore there"])?;
     let refused = ["rollout", "start", FLEET, "web:1", "--yes"];
     cli.run(&refused)?.failed(1, &["oast operator reconcile"])?;
     let back = ["rollout", "rollback", FLEET, "--to", "web:1", "--yes"];
@@ -99,9 +101,12 @@ async fn play(stage: &Stage) -> Result<()> {
         "an instance was changed"
     );
     people.nobody_failed("the restore and the decision")?;
-    cli.good(&["audit", "verify"])?;
-    cli.run(&["audit", "verify", "--export", &export])?
-        .failed(1, &["reports a restore there"])?;
+    let verified = cli.run(&["audit", "verify"])?;
+    ensure!(
+        verified.code == 0 && verified.said().contains("A restore"),
+        "{verified:?}"
+    );
+    cli.run(&compare)?.failed(1, &["reports a restore there"])?;
 
     stage.change("wednesday", "Oast")?;
     cli.good(&["run"])?;
@@ -121,6 +126,8 @@ async fn play(stage: &Stage) -> Result<()> {
     cli.good(&["rollout", "start", LATER, &version, "--yes"])?;
     stage.all_run(LATER, &version).await?;
     people.nobody_failed("the return of the later fleet")?;
+    let audited = cli.good(&["audit"])?;
+    ensure!(!audited.contains("collected artifacts"), "{audited}");
     cli.good(&collect).map(drop)
 }
 

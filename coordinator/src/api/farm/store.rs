@@ -11,7 +11,7 @@ use crate::api::auth::ApiCaller;
 use crate::api::{OperatorApi, ResponseStream, status};
 use crate::ledger_client::WriteError;
 use crate::operations::store::{has_farm_store, identify_store, record_command, state_of};
-use crate::retention::artifacts::collect_now;
+use crate::retention::artifacts::{check_collection, collect_now};
 use crate::shared_folder::{FolderFault, FolderState, take_over_account};
 use crate::store_place::{StorePlace, current_place};
 
@@ -66,6 +66,8 @@ impl OperatorApi {
         let (api, principal) = (self.clone(), caller.principal.clone());
         self.stream_to(caller, "collect-store", move |sender| async move {
             let object = format!("artifacts unused for {} s", keep.as_secs());
+            check_collection(&api.farm).await?;
+            // One that fails later has deleted something too.
             api.note_action(&principal, "collected", object);
             let purged = collect_now(&api.farm, &api.artifacts, &api.tasks, keep).await?;
             let response = v1::CollectStoreResponse {

@@ -206,12 +206,16 @@ fn verify_audit_log(
         }
         if let Some(line) = export_lines.next() {
             let exported_record = parse_exported_record(line)?;
+            // No record marks a restore before the first change after it.
+            if is_on_hold(&records.client).await {
+                return Err(lost_records_error(exported_record.number));
+            }
             return Err(tampering_error(&format!(
                 "record {} and all later records are missing",
                 exported_record.number
             )));
         }
-        let AuditVerifier { chain } = judge;
+        let AuditVerifier { chain, restores } = judge;
         if !chain.is_complete() {
             let why = format!("the records before {} are missing", chain.first);
             return Err(tampering_error(&why));
@@ -227,12 +231,31 @@ fn verify_audit_log(
                 }
             ),
         });
+        if is_on_hold(&records.client).await {
+            print_note("The farm is on hold after a restore, which may have lost later records.");
+        }
+        for last in restores {
+            print_note(format!(
+                "A restore follows record {last}. Only an export can have the records that it lost."
+            ));
+        }
         Ok(ProcessExit::Ok)
     })
 }
 
 fn parse_exported_record(line: &str) -> anyhow::Result<AuditRecord> {
     serde_json::from_str(line).context("the export contains a line that is not a record")
+}
+
+async fn is_on_hold(client: &FarmClient) -> bool {
+    let call = client.call(|member| async move {
+        let request = v1::ReconcileRequest {
+            dry_run: true,
+            ..v1::ReconcileRequest::default()
+        };
+        member.fleets().reconcile(request).await
+    });
+    call.await.is_ok_and(|found| found.state_at_ms != 0)
 }
 
 fn lost_records_error(first: u64) -> anyhow::Error {
@@ -256,6 +279,8 @@ fn tampering_error(why: &str) -> anyhow::Error {
 #[derive(Default)]
 struct AuditVerifier {
     chain: ChainVerifier,
+    /// The last record before each restore.
+    restores: Vec<u64>,
 }
 
 impl AuditVerifier {
@@ -274,6 +299,7 @@ impl AuditVerifier {
                 Some(sealed)
             }
         };
+        self.restores.extend(record.follows);
         self.chain
             .follow(record, sealed.as_ref())
             .map_err(|err| err.to_string())
