@@ -399,7 +399,9 @@ async fn team_repositories(
     });
     let all = call.await?.resources.into_iter();
     let parse = |it: v1::Resource| Ok((parse_repository_spec(&it.document)?, it.revision));
-    all.filter(|it| it.team == team).map(parse).collect()
+    let is_own =
+        |it: &v1::Resource| it.team == team || it.former_team_names.iter().any(|name| name == team);
+    all.filter(is_own).map(parse).collect()
 }
 
 /// `None` if the input is empty.
