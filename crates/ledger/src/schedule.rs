@@ -55,7 +55,7 @@ pub use pending::{PendingGrants, VirtualTimeStep};
 pub use pool::{PoolDemand, instance_of, pool_demands};
 use share::{FairQueue, TeamShares};
 use slots::{SlotPool, TaskAffinity};
-pub use waiting::{QueueAhead, WaitReason, is_unplaceable, wait_reason};
+pub use waiting::{QueueAhead, WaitReason, is_unplaceable, stored_wait, wait_reason};
 
 /// The default number of slots kept free for repairs and rollbacks.
 pub const RESERVE: u32 = 1;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use oast_artifacts::Digest;
+use oast_ledger::schedule::stored_wait;
 use oast_ledger::state::{Command, CommandRequest, RunPhase, RunRecord, ScopedKind};
 use oast_model::ids::{RunId, Seq};
 use oast_model::principal::AccessVerb;
@@ -441,8 +442,14 @@ impl RunsApi {
         let mut last = None;
         for id in ids.iter().rev().take(page.size) {
             if let Some(mut record) = archive.find_run(view, *id)? {
-                record.tasks.clear();
-                runs.push(self.with_waits(view, &record, None));
+                let tasks = std::mem::take(&mut record.tasks);
+                let mut run = self.with_waits(view, &record, None);
+                if run.waiting.is_empty() {
+                    let now = self.farm.clock().wall();
+                    let wait = tasks.iter().find_map(|task| stored_wait(view, task, now));
+                    run.waiting = wait.map(|wait| wait.to_string()).unwrap_or_default();
+                }
+                runs.push(run);
             }
             last = Some(*id);
         }

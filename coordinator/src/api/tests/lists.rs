@@ -373,3 +373,34 @@ async fn lookups_that_wait_for_the_index_do_not_hold_up_other_requests() {
     let holding = async { assert!(holding.await.unwrap(), "the index held up every request") };
     tokio::join!(holding, requests);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listed_run_names_the_outage_for_which_it_waits() {
+    let member = Member::with_two_teams().await;
+    let (worker, incarnation) = ("w1".parse().unwrap(), 1);
+    member
+        .lead(Command::BeginIncarnation {
+            worker,
+            incarnation,
+        })
+        .await;
+    let CommandReply::Run(run) = member.see('a').await else {
+        panic!("a run begins");
+    };
+    // On a slow machine, a pause ends before the list is read. Each is twice as long as the last.
+    for _ in 0..6 {
+        let outage = oast_model::task::AttemptOutcome::unavailable("503".to_owned());
+        super::group::work(&member, &run.to_string(), outage).await;
+        let listed = member
+            .runs(ADMIN)
+            .list_runs(v1::ListRunsRequest::default())
+            .await;
+        if listed.unwrap().get_ref().runs[0]
+            .waiting
+            .ends_with("after an error: 503")
+        {
+            return;
+        }
+    }
+    panic!("the list gives no reason");
+}

@@ -230,6 +230,25 @@ impl fmt::Display for WaitReason {
     }
 }
 
+/// Why a task waits whatever the workers do, so that any member can tell.
+pub fn stored_wait(ledger: &Ledger, task: &Task, now: Timestamp) -> Option<WaitReason> {
+    let TaskPhase::Ready { not_before } = task.phase else {
+        return None;
+    };
+    if ledger.is_held_by_restore(task) {
+        return Some(WaitReason::Restored);
+    }
+    let last = task
+        .attempts
+        .last()
+        .and_then(|attempt| attempt.ended.as_ref());
+    (not_before > now).then(|| WaitReason::Backoff {
+        until: not_before,
+        attempts: task.attempts.len(),
+        cause: last.map(|(_, reason)| reason.to_string()),
+    })
+}
+
 /// Why a ready task has no worker.
 pub fn wait_reason(
     ledger: &Ledger,
@@ -238,21 +257,8 @@ pub fn wait_reason(
     rules: &SchedulingRules,
     now: Timestamp,
 ) -> WaitReason {
-    if ledger.is_held_by_restore(task) {
-        return WaitReason::Restored;
-    }
-    if let TaskPhase::Ready { not_before } = task.phase
-        && not_before > now
-    {
-        let last = task
-            .attempts
-            .last()
-            .and_then(|attempt| attempt.ended.as_ref());
-        return WaitReason::Backoff {
-            until: not_before,
-            attempts: task.attempts.len(),
-            cause: last.map(|(_, reason)| reason.to_string()),
-        };
+    if let Some(reason) = stored_wait(ledger, task, now) {
+        return reason;
     }
     let index = ledger.index();
     let Some(place) = index.place(task.id) else {
