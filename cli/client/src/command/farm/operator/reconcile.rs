@@ -226,7 +226,11 @@ fn describe_differences(found: &ReconcileOutput) -> String {
             provider,
             ..
         } = fleet;
-        let kept = if fleet.kept { ", and was kept" } else { "" };
+        let kept = match (found.state_at_ms, fleet.kept) {
+            (Some(_), _) => ", and either decision keeps it",
+            (None, true) => ", and was kept",
+            (None, false) => "",
+        };
         let instances = format_count(fleet.instances as usize, "instance");
         let versions = fleet.versions.join(", ");
         let _ = writeln!(
@@ -269,7 +273,7 @@ fn describe_result(args: &Args, found: &ReconcileOutput) -> String {
             true => writeln!(text, "Fleet {name} keeps running, and the farm ignores it."),
             false => writeln!(
                 text,
-                "Fleet {name} is kept as it runs. To manage it again, apply its file, and then push a commit or use `oast run`."
+                "Fleet {name} is kept as it runs. To manage it again, apply its file, connect its repository if that is new too, and deploy a commit."
             ),
         };
     }
