@@ -29,6 +29,7 @@ use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_daemon::telemetry::error_chain;
 use oast_guest_protocol::GuestRelease;
 use oast_model::fleet::{DaemonVersion, DeployImage};
+use oast_model::ids::{LeaseToken, TaskId};
 use oast_model::names::InstanceName;
 use oast_model::pipeline::{AppSpec, RolloutGate};
 use oast_model::release::ReleaseSettings;
@@ -60,6 +61,16 @@ const RETRIES_MAX: u32 = 30;
 /// Pause after a rejected repair. The leader starts repairs until one succeeds, and they must not use
 /// up the provider's rate limits.
 const REPAIR_PAUSE: Duration = Duration::from_secs(15);
+
+/// How the operation ids of a task begin. Its attempts share them, so that a retry changes nothing
+/// twice. After a restore it needs new ones: the provider would skip those that the lost farm has used,
+/// although the instances have moved on since.
+pub fn operation_prefix(task: TaskId, token: LeaseToken) -> String {
+    match token.epoch() == task.seq.epoch() {
+        true => task.to_string(),
+        false => format!("{task}.{}", token.epoch()),
+    }
+}
 
 /// A batch as it was assigned.
 #[derive(Clone, Debug)]
@@ -287,6 +298,10 @@ impl BatchContext<'_> {
         ))
     }
 
+    fn operation_prefix(&self) -> String {
+        operation_prefix(self.attempt.task, self.attempt.lease.token)
+    }
+
     /// An infrastructure error, which does not count against the version.
     fn provider_unavailable(&self) -> AttemptError {
         let fleet = &self.batch.fleet.name;
@@ -338,7 +353,7 @@ impl BatchContext<'_> {
                 tags: team_tags(&self.attempt.cache_owner),
                 ..set_spec(fleet, set, model)
             };
-            let operation = format!("{}.{name}.ensure", self.attempt.task);
+            let operation = format!("{}.{name}.ensure", self.operation_prefix());
             let ensured = self
                 .call(|| self.executor.provider.ensure_set(&operation, &spec))
                 .await;

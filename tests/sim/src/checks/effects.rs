@@ -19,7 +19,8 @@ use crate::queue::Micros;
 #[derive(Debug, Default)]
 pub struct Effects {
     highest: BTreeMap<(FleetName, InstanceName), (LeaseToken, Micros)>,
-    replaced: BTreeSet<(TaskId, FleetName, InstanceName)>,
+    /// With the epoch of each lease: an operator who enforces a restored state repeats its open tasks.
+    replaced: BTreeSet<((TaskId, u64), FleetName, InstanceName)>,
     /// The last command before cluster version 2.
     before_2: LeaseToken,
 }
@@ -55,9 +56,11 @@ impl Effects {
         if matches!(call.verb, Verb::Drain | Verb::Undrain) {
             return None;
         }
-        let new = self
-            .replaced
-            .insert((call.task, call.fleet.clone(), call.instance.clone()));
+        let new = self.replaced.insert((
+            (call.task, call.token.epoch()),
+            call.fleet.clone(),
+            call.instance.clone(),
+        ));
         (!new).then(|| format!("{} was replaced twice for {}", call.instance, call.task))
     }
 }

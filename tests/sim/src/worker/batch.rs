@@ -237,9 +237,10 @@ impl BatchJob {
             Verb::Delete => "delete",
         };
         let instance = &mut self.instances[place];
+        let prefix = oast_worker::fleets::batch::operation_prefix(self.task, self.token);
         let operation = match planted(Bug::OperationPerAttempt) {
             true => format!("{}.{}.{}.{name}", self.task, self.token, instance.name),
-            false => format!("{}.{}.{name}", self.task, instance.name),
+            false => format!("{prefix}.{}.{name}", instance.name),
         };
         let call = Call {
             operation,

@@ -186,7 +186,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
             .find(|set| cloud_set(fleet, set) == self.place.set);
         OperationTarget {
             release_spec: set.map(|set| Box::new(set_spec(fleet, set, None))),
-            operation_id: format!("{}.{}.{verb}", self.work.attempt.task, self.name),
+            operation_id: format!("{}.{}.{verb}", self.work.operation_prefix(), self.name),
             caller_token: self.work.attempt.lease.token.to_string(),
             set: self.place.set.clone(),
             id: self.place.id.clone(),

@@ -21,7 +21,7 @@ impl BatchContext<'_> {
             self.attempt
                 .log
                 .engine(0, format!("deleting scale set {set}"));
-            let operation = format!("{}.{set}.delete", self.attempt.task);
+            let operation = format!("{}.{set}.delete", self.operation_prefix());
             let deleted = self.call(|| provider.delete_set(&operation, &set)).await;
             deleted.map_err(attempt_error)?;
         }

@@ -501,3 +501,14 @@ async fn a_provider_outage_is_an_error_and_not_an_unhealthy_instance() {
     assert!(bench.seen("1").await.is_some(), "the instance was created");
     bench.farm.end().await;
 }
+
+#[test]
+fn the_attempts_of_a_task_share_their_operation_ids_only_until_a_restore() {
+    let task: TaskId = "t-5-0".parse().unwrap();
+    let prefixes =
+        ["6", "9", "7.1", "7.4", "8.1"].map(|token| operation_prefix(task, token.parse().unwrap()));
+    assert_eq!(
+        prefixes,
+        ["t-5-0", "t-5-0", "t-5-0.7", "t-5-0.7", "t-5-0.8"]
+    );
+}
