@@ -119,6 +119,7 @@ async fn play(stage: &Stage) -> Result<()> {
     people.nobody_failed("the first rollout after the restore")?;
 
     let people = Traffic::begin(&later_address.to_string(), "/version", 50);
+    cli.good(&["operator", "reconcile", "--enforce", "--yes"])?;
     cli.run(&collect)?
         .failed(1, &["nothing is collected", LATER])?;
     stage.farm.apply(&later).await?;

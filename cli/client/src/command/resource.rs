@@ -90,7 +90,7 @@ enum ReleaseArgument {
     Repository,
     /// An image whose versions no fleet, run or other image uses.
     Image,
-    /// A deleted fleet that was moved, or whose provider no longer exists. Its scale sets and disks are not deleted.
+    /// A deleted fleet that was moved or whose provider no longer exists, or a fleet that a restore has lost. Its scale sets and disks are not deleted.
     Fleet,
 }
 

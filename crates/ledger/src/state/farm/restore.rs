@@ -322,7 +322,7 @@ pub(crate) fn apply_decision(
     Ok(CommandReply::Done)
 }
 
-/// Keeps or forgets the unknown fleets, and deletes the instances of lost executions. Returns whether
+/// Records the unknown fleets, and deletes the instances of lost executions. Returns whether
 /// anything changed.
 fn settle_lost_resources(
     ledger: &mut Ledger,
@@ -341,9 +341,7 @@ fn settle_lost_resources(
     }
     if decision.fleet.is_none() {
         let mut unknown = decision.lost.unknown.clone();
-        // Only a decision of its own gives up what the restored state could not bring back.
-        let forgets = decision.enforces && !ledger.awaits_decision();
-        unknown.retain(|name, _| !forgets && !ledger.fleets.contains(name));
+        unknown.retain(|name, _| !ledger.fleets.contains(name));
         has_changed |= unknown != ledger.farm().unknown_fleets;
         ledger.farm_mut().unknown_fleets = unknown;
     }

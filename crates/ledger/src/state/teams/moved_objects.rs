@@ -165,14 +165,17 @@ impl Ledger {
         owner.filter(|_| !self.fleets.contains(fleet))
     }
 
-    /// The key of such a deleted fleet, given as that key or as `TEAM/NAME`.
-    pub(super) fn key_of_left_disks(&self, text: &str) -> Option<String> {
+    /// The key of a fleet that holds its name without a record: it has left disks, or a restore lost it.
+    pub(super) fn key_of_absent_fleet(&self, text: &str) -> Option<String> {
         let team = scoped::split_team(text)
             .0
             .and_then(|team| team.parse::<TeamName>().ok());
         let of_team = team.map(|team| self.key_for(ScopedKind::Fleet, &team, text));
         let mut keys = std::iter::once(text.to_owned()).chain(of_team);
-        keys.find(|key| self.owner_of_left_disks(key).is_some())
+        keys.find(|key| {
+            self.owner_of_left_disks(key).is_some()
+                || self.farm().unknown_fleets.contains_key(key.as_str())
+        })
     }
 
     fn first_owner_of(&self, fleet: &FleetName) -> Option<&str> {

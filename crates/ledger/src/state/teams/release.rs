@@ -24,7 +24,8 @@ pub enum RetainedKind {
     Repository,
     /// An image with its versions and channels.
     Image,
-    /// A fleet that is being deleted, or that was moved and has left data disks. Since cluster version 4.
+    /// A fleet that is being deleted, that was moved and has left data disks, or that a restore has lost.
+    /// Since cluster version 4.
     Fleet,
 }
 
@@ -66,6 +67,10 @@ pub(crate) fn release_name(
     match kind {
         RetainedKind::Repository => release_repository(ledger, name),
         RetainedKind::Image => release_image(ledger, cx, name, keep_copies),
+        RetainedKind::Fleet if ledger.farm().unknown_fleets.contains_key(name) => {
+            ledger.farm_mut().unknown_fleets.remove(name);
+            Ok(CommandReply::Done)
+        }
         RetainedKind::Fleet if ledger.owner_of_left_disks(name).is_some() => {
             ledger.forget_moves(crate::state::ScopedKind::Fleet, name);
             Ok(CommandReply::Done)

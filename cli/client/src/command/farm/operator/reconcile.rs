@@ -163,15 +163,9 @@ fn warn_of_problems(problems: &[String]) {
     }
 }
 
-/// Whether the decision is about nothing but unknown fleets, and gives them up.
-fn forgets_unknown(args: &Args, found: &ReconcileOutput) -> bool {
-    args.enforce && args.fleet.is_none() && found.state_at_ms.is_none()
-}
-
 fn question(args: &Args, found: &ReconcileOutput) -> String {
-    if forgets_unknown(args, found) {
-        return "Leave these fleets running, but give up their names, domains and images?"
-            .to_owned();
+    if found.fleets.is_empty() && found.state_at_ms.is_none() {
+        return "Keep these fleets as they run?".to_owned();
     }
     let subject = match &args.fleet {
         Some(fleet) => format!("fleet {fleet}"),
@@ -269,13 +263,10 @@ fn describe_result(args: &Args, found: &ReconcileOutput) -> String {
         };
     }
     for UnknownFleetOutput { name, .. } in &found.unknown_fleets {
-        let _ = match forgets_unknown(args, found) {
-            true => writeln!(text, "Fleet {name} keeps running, and the farm ignores it."),
-            false => writeln!(
-                text,
-                "Fleet {name} is kept as it runs. To manage it again, apply its file, connect its repository if that is new too, and deploy a commit."
-            ),
-        };
+        let _ = writeln!(
+            text,
+            "Fleet {name} is kept as it runs. To manage it again, apply its file, connect its repository if that is new too, and deploy a commit."
+        );
     }
     text.push_str(match (&args.fleet, found.state_at_ms) {
         (_, None) => "",

@@ -52,7 +52,7 @@ impl Ledger {
                     RetainedKind::Repository => ScopedKind::HostedRepository,
                     RetainedKind::Image => ScopedKind::Image,
                     RetainedKind::Fleet => {
-                        if let Some(key) = self.key_of_left_disks(name) {
+                        if let Some(key) = self.key_of_absent_fleet(name) {
                             *name = key;
                             return Ok(claims);
                         }

@@ -87,12 +87,12 @@ fn an_unknown_fleet_holds_its_name_domain_and_images_until_it_is_declared() {
 }
 
 #[test]
-fn an_unknown_fleet_is_forgotten_only_if_it_is_gone_or_given_up() {
+fn an_unknown_fleet_is_forgotten_by_a_decision_only_if_it_is_gone() {
     for (answers, enforces, stays) in [
         (&[][..], false, true),
         (&answer(Err("down".to_owned())), false, true),
         (&answer(Ok(ProviderInventory::default())), false, false),
-        (&[], true, false),
+        (&[], true, true),
     ] {
         let mut world = with_unknown_fleet(false);
         let is_listed = answers.iter().any(|one| one.result.is_ok());
@@ -100,6 +100,21 @@ fn an_unknown_fleet_is_forgotten_only_if_it_is_gone_or_given_up() {
         let reply = decide_with(&mut world, answers, enforces);
         assert_eq!(reply == CommandReply::Unchanged, stays, "{answers:?}");
         assert_eq!(world.ledger.collection_obstacle().is_some(), stays);
+    }
+}
+
+#[test]
+fn an_administrator_releases_an_unknown_fleet_by_name() {
+    for fleet in ["blog", "payments/blog"] {
+        let mut world = with_unknown_fleet(false);
+        let release = Command::ReleaseName {
+            kind: RetainedKind::Fleet,
+            name: fleet.to_owned(),
+            keep_copies: false,
+        };
+        assert_eq!(act(&mut world, "ann", release), Ok(CommandReply::Done));
+        assert_eq!(world.ledger.collection_obstacle(), None);
+        assert_eq!(declare_fleet(&mut world, "other"), Ok(None));
     }
 }
 
