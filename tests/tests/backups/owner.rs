@@ -34,7 +34,10 @@ async fn play(original: &Farm, copy: &Farm) -> Result<()> {
     .await?;
     restore_members(copy, &dir, &["--yes"])?;
     copy.resume().await?;
-    copy.cli().good(&["operator", "reconcile", "--yes"])?;
+    let without_workers = copy.cli().run(&["operator", "reconcile", "--yes"])?;
+    without_workers.failed(1, &["stays on hold", "--allow-missing"])?;
+    copy.cli()
+        .good(&["operator", "reconcile", "--allow-missing", "--yes"])?;
     has_lost_the_container(original).await?;
     copy.api(1)?.upload(&[("a", "b")]).await?;
 

@@ -88,6 +88,8 @@ pub(super) fn restore_backup(hosts: &Hosts) -> Result<()> {
     hosts.on("op", &restore).context("restore the members")?;
     hosts.eventually("op", &check).context("check the farm")?;
     hosts.on("op", &start).context("start the workers")?;
+    // This farm's local cloud is stopped.
+    let decide = decide.replace("--yes", "--allow-missing --yes");
     hosts.eventually("op", &decide).context("decide")?;
 
     for member in ["m1", "m3", "m5"] {

@@ -93,6 +93,10 @@ impl FleetsApi {
             },
         };
         if !request.dry_run {
+            if !request.allow_missing {
+                view.check_inventory(&response.listing_problems)
+                    .map_err(|refusal| crate::status::from_rejection(&refusal))?;
+            }
             let command = Command::DecideRestore(RestoreDecision {
                 fleet: named,
                 enforces: request.enforce,

@@ -25,6 +25,9 @@ pub struct Args {
     /// Only list the differences
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
+    /// End the hold even if a provider cannot be listed; fleets from after the backup may then lose their names and images
+    #[arg(long, conflicts_with = "fleet")]
+    allow_missing: bool,
     /// Skip the confirmation
     #[arg(long)]
     yes: bool,
@@ -147,6 +150,7 @@ async fn reconcile(
         fleet: args.fleet.clone().unwrap_or_default(),
         enforce: args.enforce,
         dry_run,
+        allow_missing: args.allow_missing,
     };
     let call = client.call(|member| {
         let request = request.clone();

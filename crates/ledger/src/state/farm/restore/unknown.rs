@@ -58,16 +58,26 @@ impl Ledger {
 
     /// Why [`Ledger::lost_resources`] may be incomplete.
     pub fn listing_problems(&self, answers: &[InventoryAnswer]) -> Vec<String> {
-        let used = self.fleets.iter().map(|(_, fleet)| fleet.spec.provider);
-        let is_unasked =
-            |provider: &ProviderKind| answers.iter().all(|one| one.provider != *provider);
-        let unasked: BTreeSet<&str> = used.filter(is_unasked).map(ProviderKind::as_str).collect();
         if answers.is_empty() {
             return vec!["no worker with a provider is connected".to_owned()];
         }
-        let unasked = unasked
-            .iter()
-            .map(|provider| format!("no worker with the provider {provider} is connected"));
+        let unasked = self.fleets.iter().filter_map(|(_, fleet)| {
+            let (provider, team) = (fleet.spec.provider, &fleet.spec.team);
+            let mut asked = answers
+                .iter()
+                .filter(|one| one.provider == provider)
+                .peekable();
+            let problem = format!(
+                "no worker with the provider {} is connected",
+                provider.as_str()
+            );
+            if asked.peek().is_none() {
+                return Some(problem);
+            }
+            let is_listed = asked.any(|one| self.works_for(one.worker.as_str(), team));
+            (!is_listed).then(|| format!("{problem} for team {team}"))
+        });
+        let unasked: BTreeSet<String> = unasked.collect();
         let failed = answers.iter().filter_map(|answer| {
             let (worker, provider) = (&answer.worker, answer.provider.as_str());
             let reason = answer.result.as_ref().err()?;
@@ -75,7 +85,18 @@ impl Ledger {
                 "worker {worker} cannot list the provider {provider}: {reason}"
             ))
         });
-        unasked.chain(failed).collect()
+        unasked.into_iter().chain(failed).collect()
+    }
+
+    /// Refuses to end the hold while there are [`Ledger::listing_problems`]: expiry and collection would
+    /// delete the images of a fleet that was not seen.
+    pub fn check_inventory(&self, problems: &[String]) -> Result<(), CommandRejection> {
+        match problems.first().filter(|_| self.awaits_decision()) {
+            Some(problem) => Err(CommandRejection::WrongState(format!(
+                "the farm stays on hold, because {problem}: fix that, decide for one fleet by its name, or pass --allow-missing if no fleet was created after the restored state"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Whether a lost farm began this execution, and nothing removes its instance yet.

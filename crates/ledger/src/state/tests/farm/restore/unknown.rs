@@ -2,7 +2,7 @@
 
 use oast_model::fleet::{ProviderInventory, UnknownFleet};
 use oast_model::ids::ExecutionId;
-use oast_model::resource::{FleetSpec, ProviderKind};
+use oast_model::resource::{FleetSpec, ProviderKind, TeamSpec};
 use oast_model::task::CommandStage;
 
 use super::*;
@@ -116,6 +116,40 @@ fn an_administrator_releases_an_unknown_fleet_by_name() {
         assert_eq!(world.ledger.collection_obstacle(), None);
         assert_eq!(declare_fleet(&mut world, "other"), Ok(None));
     }
+}
+
+#[test]
+fn the_hold_ends_only_after_a_listing_for_each_team_with_a_fleet() {
+    let check = |world: &World, answers: &[InventoryAnswer]| {
+        let problems = world.ledger.listing_problems(answers);
+        world
+            .ledger
+            .check_inventory(&problems)
+            .map_err(|refusal| refusal.to_string())
+    };
+    let (mut world, listed) = (restored(), answer(Ok(ProviderInventory::default())));
+    assert_eq!(check(&world, &listed), Ok(()));
+    let mut of_azure = listed.clone();
+    of_azure[0].provider = ProviderKind::Azure;
+    let resource = Box::new(Resource::Team(TeamSpec::new(name("search"))));
+    world.farm(Command::ApplyResource {
+        resource,
+        expected: None,
+    });
+    teams::ownership::reserve(&mut world, "w2", "search");
+    let mut of_another_team = listed;
+    of_another_team[0].worker = name("w2");
+    for (answers, cause) in [
+        (&[][..], "no worker with a provider"),
+        (&answer(Err("down".to_owned())), "provider local: down"),
+        (&of_azure, "provider local is connected:"),
+        (&of_another_team, "for team payments"),
+    ] {
+        let refusal = check(&world, answers).expect_err(cause);
+        assert!(refusal.contains(cause), "{refusal}");
+    }
+    decide(&mut world, None, false);
+    assert_eq!(check(&world, &[]), Ok(()));
 }
 
 #[test]
