@@ -29,10 +29,14 @@ impl LeaderService {
         for provider in [ProviderKind::Local, ProviderKind::Azure] {
             for (worker, session) in self.listing_workers(view, provider) {
                 calls.push(async move {
+                    let known = view
+                        .fleets()
+                        .iter()
+                        .filter(|(_, fleet)| !fleet.is_untouched());
                     let order = InventoryOrder {
                         provider,
                         farm: view.farm().id.clone(),
-                        known: view.fleets().keys().cloned().collect(),
+                        known: known.map(|(name, _)| name.clone()).collect(),
                     };
                     let result = match session {
                         Some(session) => self.ask_for_inventory(session, &worker, &order).await,

@@ -41,8 +41,10 @@ impl FleetsApi {
         let open = view.fleets_to_decide(named.as_ref(), request.enforce);
         lost.executions
             .retain(|name, _| open.iter().any(|fleet| fleet.spec.name == *name));
-        lost.unknown
-            .retain(|_, fleet| named.is_none() && caller.can_view(view.current_team(&fleet.team)));
+        lost.unknown.retain(|name, fleet| {
+            named.as_ref().is_none_or(|one| one == name)
+                && caller.can_view(view.current_team(&fleet.team))
+        });
         for fleet in open
             .into_iter()
             .filter(|fleet| caller.can_view(&fleet.spec.team))

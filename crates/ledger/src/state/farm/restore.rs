@@ -90,6 +90,11 @@ impl FleetRecord {
         self.good.is_some() || self.active.is_some() || self.requested.is_some() || self.deleting
     }
 
+    /// Whether this farm has never given it instances, nor found any.
+    pub fn is_untouched(&self) -> bool {
+        !self.may_have_sets() && !self.can_be_enforced()
+    }
+
     /// Why its stable release must not be used, if a restore is the cause.
     pub fn restore_obstacle(&self) -> Option<ReasonCode> {
         let fleet = self.spec.name.clone();
@@ -330,13 +335,19 @@ fn settle_lost_resources(
     decision: &RestoreDecision,
 ) -> bool {
     let mut has_changed = false;
+    let covers = |name: &FleetName| decision.fleet.as_ref().is_none_or(|one| one == name);
     for (name, ids) in &decision.lost.executions {
-        let is_covered = decision.fleet.as_ref().is_none_or(|one| one == name);
         for id in ids {
-            if is_covered && ledger.is_lost_execution(name, *id) {
+            if covers(name) && ledger.is_lost_execution(name, *id) {
                 execution::remove_lost(ledger, cx, name, *id);
                 has_changed = true;
             }
+        }
+    }
+    for (name, listed) in &decision.lost.unknown {
+        if covers(name) && ledger.fleets.contains(name) && ledger.is_lost_fleet(name, listed) {
+            ledger.keep_declared_fleet(name, cx.seq);
+            has_changed = true;
         }
     }
     if decision.fleet.is_none() {

@@ -39,7 +39,7 @@ impl Ledger {
             unlisted
                 .retain(|_, fleet| fleet.provider != answer.provider || !speaks_for(&fleet.team));
             for (name, fleet) in &inventory.unknown {
-                if speaks_for(&fleet.team) && !self.fleets.contains(name) {
+                if speaks_for(&fleet.team) && self.is_lost_fleet(name, fleet) {
                     lost.unknown.insert(name.clone(), fleet.clone());
                 }
             }
@@ -99,6 +99,15 @@ impl Ledger {
         }
     }
 
+    /// Whether the ledger knows nothing of a listed fleet's instances, even if it is declared again.
+    pub(super) fn is_lost_fleet(&self, name: &FleetName, listed: &UnknownFleet) -> bool {
+        self.fleets.get(name).is_none_or(|fleet| {
+            fleet.is_untouched()
+                && listed.instances > 0
+                && fleet.spec.team == *self.current_team(&listed.team)
+        })
+    }
+
     /// Whether a lost farm began this execution, and nothing removes its instance yet.
     pub(super) fn is_lost_execution(&self, fleet: &FleetName, id: ExecutionId) -> bool {
         let fleet = self.fleets.get(fleet);
@@ -130,9 +139,14 @@ impl Ledger {
     /// Leaves the instances of a fleet that was just declared alone, if the lost farm had it.
     pub(crate) fn keep_if_unknown(&mut self, name: &FleetName, seq: Seq) {
         if self.farm_mut().unknown_fleets.remove(name).is_some() {
-            let fleet = self.fleets.get_mut(name).expect("it was just declared");
-            fleet.restore = Some(FleetRestore::Kept { since: seq });
-            fleet.restore_decided = Some(seq);
+            self.keep_declared_fleet(name, seq);
         }
+    }
+
+    pub(super) fn keep_declared_fleet(&mut self, name: &FleetName, seq: Seq) {
+        let fleet = self.fleets.get_mut(name).expect("it is declared");
+        fleet.changed = seq;
+        fleet.restore = Some(FleetRestore::Kept { since: seq });
+        fleet.restore_decided = Some(seq);
     }
 }

@@ -30,8 +30,7 @@ fn restored() -> World {
 }
 
 /// The fleet `blog` runs the oldest version.
-fn with_unknown_fleet(enforces: bool) -> World {
-    let mut world = restored();
+fn listing_of_blog(world: &World) -> [InventoryAnswer; 1] {
     let fleet = UnknownFleet {
         provider: ProviderKind::Local,
         team: name("payments"),
@@ -43,7 +42,13 @@ fn with_unknown_fleet(enforces: bool) -> World {
         unknown: [(name("blog"), fleet)].into(),
         ..ProviderInventory::default()
     };
-    decide_with(&mut world, &answer(Ok(inventory)), enforces);
+    answer(Ok(inventory))
+}
+
+fn with_unknown_fleet(enforces: bool) -> World {
+    let mut world = restored();
+    let answers = listing_of_blog(&world);
+    decide_with(&mut world, &answers, enforces);
     world
 }
 
@@ -150,6 +155,27 @@ fn the_hold_ends_only_after_a_listing_for_each_team_with_a_fleet() {
     }
     decide(&mut world, None, false);
     assert_eq!(check(&world, &[]), Ok(()));
+}
+
+#[test]
+fn a_fleet_that_was_declared_before_it_was_listed_is_kept() {
+    for (named, is_kept) in [
+        (None, true),
+        (Some("blog"), true),
+        (Some("web-prod"), false),
+    ] {
+        let mut world = restored();
+        decide_with(&mut world, &[], false);
+        assert_eq!(declare_fleet(&mut world, "blog"), Ok(None));
+        let mut decision = decision(None, false);
+        decision.fleet = named.map(name);
+        decision.lost = world.ledger.lost_resources(&listing_of_blog(&world));
+        act(&mut world, "ann", Command::DecideRestore(decision)).expect("ann may");
+        let state = world.ledger.fleets().get("blog").expect("declared").restore;
+        assert_eq!(matches!(state, Some(FleetRestore::Kept { .. })), is_kept);
+        assert!(world.ledger.farm().unknown_fleets.is_empty());
+        assert_eq!(world.ledger.collection_obstacle().is_some(), is_kept);
+    }
 }
 
 #[test]
