@@ -122,7 +122,14 @@ async fn play(stage: &Stage) -> Result<()> {
     cli.good(&["operator", "reconcile", "--enforce", "--yes"])?;
     cli.run(&collect)?
         .failed(1, &["nothing is collected", LATER])?;
+    cli.good(&["resource", "release", "fleet", LATER, "--yes"])?;
+    let findings = cli.run(&["doctor"])?.said();
+    ensure!(
+        findings.contains("it may lose its name and images"),
+        "{findings}"
+    );
     stage.farm.apply(&later).await?;
+    cli.good(&["operator", "reconcile", LATER, "--yes"])?;
     ensure!(stage.fleet(LATER).await?.restore == "kept");
     cli.good(&["rollout", "start", LATER, &version, "--yes"])?;
     stage.all_run(LATER, &version).await?;

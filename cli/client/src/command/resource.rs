@@ -369,8 +369,8 @@ async fn release_name(
         ReleaseArgument::Fleet => (
             "DeletedFleet",
             format!(
-                "Forget fleet {name} and leave its scale sets and data disks in place at the \
-                 provider?"
+                "Forget fleet {name}, let its images expire, and leave its scale sets and data disks in \
+                 place at the provider?"
             ),
         ),
     };

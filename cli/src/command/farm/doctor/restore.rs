@@ -28,12 +28,24 @@ pub(super) async fn of_farm(client: &FarmClient) -> Vec<PreflightFinding> {
         let name = strip_control_sequences(&fleet.name);
         finding(
             format!("fleet {name} was kept as it ran: it is not repaired, and the store is not collected"),
-            "push a commit, or roll out a version with `oast rollout start`",
+            match fleet.observed && !fleet.differences.is_empty() {
+                true => "push a commit, or roll out a version with `oast rollout start`",
+                false => "once a worker observes it, run `oast operator reconcile` again",
+            },
         )
     });
-    let unknown = found.unknown_fleets.iter().filter(|fleet| fleet.kept);
+    let unknown = found
+        .unknown_fleets
+        .iter()
+        .filter(|fleet| fleet.kept || found.state_at_ms == 0);
     let unknown = unknown.map(|fleet| {
         let name = strip_control_sequences(&fleet.name);
+        if !fleet.kept {
+            return finding(
+                format!("fleet {name} runs, but is not in the restored state: it may lose its name and images"),
+                "unless you have released it, run `oast operator reconcile`",
+            );
+        }
         finding(
             format!("fleet {name} runs, but is not in the restored state: it is not repaired, and the store is not collected"),
             "apply its file, and roll out a version",

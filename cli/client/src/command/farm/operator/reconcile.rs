@@ -137,6 +137,11 @@ pub async fn run(
     } else if decides {
         print_note(describe_result(args, &found).trim_end());
     }
+    if args.enforce && args.fleet.is_none() && output.is_text() {
+        print_note(
+            "note: a fleet that was kept earlier changes only with `oast operator reconcile FLEET --enforce`.",
+        );
+    }
     Ok(ProcessExit::Ok)
 }
 
