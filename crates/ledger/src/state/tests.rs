@@ -47,6 +47,8 @@ struct World {
     ledger: Ledger,
     /// Everything that was asked, for the recorded log.
     log: Vec<(Timestamp, CommandRequest)>,
+    /// Whether the test drains the ledger itself, as a member does after a batch of commands.
+    is_batching: bool,
     now: Timestamp,
     /// When the leader began.
     since: Timestamp,
@@ -223,6 +225,7 @@ impl World {
         let mut world = World {
             ledger: Ledger::new(),
             log: Vec::new(),
+            is_batching: false,
             now: Timestamp::from_millis(1_000_000),
             since: Timestamp::default(),
             seen: ObservedFleet::default(),
@@ -301,12 +304,18 @@ impl World {
         command: Command,
     ) -> Result<CommandReply, CommandRejection> {
         self.now += Duration::from_millis(1);
-        let before = self.ledger.clone();
         let request = CommandRequest {
             principal,
             request_id: id.map(str::to_owned),
             command,
         };
+        if self.is_batching {
+            let applied = self.ledger.apply(self.now, request);
+            return Ok(applied
+                .result
+                .expect("a refusal is checked outside a batch"));
+        }
+        let before = self.ledger.clone();
         self.log.push((self.now, request.clone()));
         let applied = self.ledger.apply(self.now, request);
         if applied.result.is_err() {
@@ -344,6 +353,13 @@ impl World {
                 report: Box::new(report),
             },
         )
+    }
+
+    /// Checks that a report is refused, and changes nothing.
+    fn refuses(&mut self, token: LeaseToken, report: TaskReport) {
+        let was_batching = std::mem::take(&mut self.is_batching);
+        assert!(self.worker(token, report).is_err());
+        self.is_batching = was_batching;
     }
 
     fn push(&mut self, commit: &str) -> RunId {
@@ -455,10 +471,7 @@ impl World {
                     took_ms: 1,
                 };
                 self.worker(token, done).expect("taken");
-                assert!(
-                    self.worker(token, TaskReport::StepStarted { step: 0 })
-                        .is_err()
-                );
+                self.refuses(token, TaskReport::StepStarted { step: 0 });
                 WorkOutput::Baked(BakedImage {
                     base: "debian-12".into(),
                     containers: self.commands.containers.clone(),

@@ -84,6 +84,7 @@ fn live_a_week(world: &mut World, week: u64) {
     courier.settle(world);
     world.now += 2 * DAY;
     world.log.clear();
+    world.ledger.drain();
 }
 
 /// The records and their bytes, by table.
@@ -105,6 +106,7 @@ fn after_three_years_a_busy_farm_works_and_its_state_has_stopped_growing() {
     pull_requests::declare(&mut world, |spec| spec.pull_requests = true);
     report_to(&mut world, GitHostKind::Github);
     notify(&mut world, ONE_RULE);
+    world.is_batching = true;
     let mut years = Vec::new();
     for week in 0..3 * WEEKS_PER_YEAR {
         live_a_week(&mut world, week);
