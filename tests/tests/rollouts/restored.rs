@@ -74,10 +74,11 @@ async fn play(stage: &Stage) -> Result<()> {
 
     restore(stage, &file).await?;
     until("the difference is listed", LONG, async || {
-        let listed = cli.good(&["operator", "reconcile", "--dry-run"])?;
+        let listed = cli.run(&["operator", "reconcile", "--dry-run"])?.said();
         let is_listed = listed.contains("a-0, a-1: on web:2, but the restored state has web:1")
             && listed.contains("Fleet web-later (team demo) is not in the restored state")
-            && listed.contains("2 instances at the provider local, on web:2");
+            && listed.contains("2 instances at the provider local, on web:2")
+            && !listed.contains("may be missing");
         Ok(seen(is_listed.then_some(()), listed))
     })
     .await?;

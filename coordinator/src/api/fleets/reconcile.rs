@@ -31,6 +31,8 @@ impl FleetsApi {
             }
         };
         let was_restored = view.farm().number_floor > 0;
+        let sessions = self.live_state.sessions().into_iter();
+        let absent = view.absent_workers(&sessions.map(|session| session.worker).collect());
         let answers = match was_restored {
             true => self.live_state.inventories().await,
             false => Vec::new(),
@@ -90,7 +92,7 @@ impl FleetsApi {
             changed: false,
             unknown_fleets: unknown_fleets_to_proto(&view, &lost),
             listing_problems: match was_restored && named.is_none() && is_administrator {
-                true => view.listing_problems(&answers),
+                true => [view.listing_problems(&answers), absent].concat(),
                 false => Vec::new(),
             },
         };

@@ -9,6 +9,7 @@ use oast_model::fleet::{ProviderInventory, UnknownFleet};
 use oast_model::ids::{ExecutionId, Seq};
 use oast_model::names::{FleetName, TeamName, WorkerName};
 use oast_model::resource::ProviderKind;
+use oast_model::site::is_named_by;
 
 use super::FleetRestore;
 use crate::state::{CommandRejection, ForeignPosition, Ledger};
@@ -88,7 +89,26 @@ impl Ledger {
         unasked.into_iter().chain(failed).collect()
     }
 
-    /// Refuses to end the hold while there are [`Ledger::listing_problems`]: expiry and collection would
+    /// Names the workers that a held farm waits for. The ledger does not know their providers, so each
+    /// may be the only one that sees a lost fleet. The machines of a worker fleet come and go.
+    pub fn absent_workers(&self, connected: &BTreeSet<WorkerName>) -> Vec<String> {
+        if !self.awaits_decision() {
+            return Vec::new();
+        }
+        let is_machine = |worker: &WorkerName| {
+            self.fleets.iter().any(|(name, fleet)| {
+                fleet.spec.workers.is_some() && is_named_by(worker.as_str(), name.as_str())
+            })
+        };
+        let absent = self.workers.keys().filter(|worker| {
+            !connected.contains(*worker) && !self.removed.contains(*worker) && !is_machine(worker)
+        });
+        absent.map(|worker| format!(
+            "worker {worker} is not connected (if it is gone for good, run `oast operator worker remove {worker}`)"
+        )).collect()
+    }
+
+    /// Refuses to end the hold while a listing or a worker is missing: expiry and collection would
     /// delete the images of a fleet that was not seen.
     pub fn check_inventory(&self, problems: &[String]) -> Result<(), CommandRejection> {
         match problems.first().filter(|_| self.awaits_decision()) {

@@ -158,6 +158,33 @@ fn the_hold_ends_only_after_a_listing_for_each_team_with_a_fleet() {
 }
 
 #[test]
+fn a_held_farm_waits_for_each_worker_that_was_not_removed() {
+    let mut world = running(4);
+    for worker in ["w2", "w3"].map(name) {
+        world.farm(Command::BeginIncarnation {
+            worker,
+            incarnation: 1,
+        });
+    }
+    let backup = back_up(&mut world);
+    restore(&mut world, &backup);
+    let absent = |world: &World| world.ledger.absent_workers(&[name("w1")].into());
+    assert_eq!(absent(&world).len(), 2);
+    let (worker, reason) = (name("w2"), Some("sold".to_owned()));
+    act(&mut world, "ann", Command::RemoveWorker { worker, reason }).expect("ann may");
+    let refusal = world
+        .ledger
+        .check_inventory(&absent(&world))
+        .expect_err("w3 is absent");
+    assert!(
+        refusal.to_string().contains("worker w3 is not connected"),
+        "{refusal}"
+    );
+    decide(&mut world, None, false);
+    assert!(absent(&world).is_empty());
+}
+
+#[test]
 fn a_fleet_that_was_declared_before_it_was_listed_is_kept() {
     for (named, is_kept) in [
         (None, true),
