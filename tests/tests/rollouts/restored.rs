@@ -129,6 +129,8 @@ async fn play(stage: &Stage) -> Result<()> {
         findings.contains("it may lose its name and images"),
         "{findings}"
     );
+    let asked = cli.run(&["operator", "store", "collect"])?.said();
+    ensure!(asked.contains("this may delete its images"), "{asked}");
     stage.farm.apply(&later).await?;
     cli.good(&["operator", "reconcile", LATER, "--yes"])?;
     ensure!(stage.fleet(LATER).await?.restore == "kept");

@@ -15,7 +15,7 @@ use crate::output::{
 };
 
 /// Arguments of `oast operator reconcile`.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub struct Args {
     /// Decide only for this fleet [default: the whole farm]
     fleet: Option<String>,
@@ -164,6 +164,29 @@ async fn reconcile(
     Ok(call.await?.into())
 }
 
+/// Warns of the running fleets whose images a collection would not keep.
+pub(super) async fn warn_of_missed_fleets(client: &FarmClient) {
+    // An earlier farm lacks the call, and the collection reports every other failure itself.
+    let Ok(found) = reconcile(client, &Args::default(), true).await else {
+        return;
+    };
+    // A held farm refuses the collection.
+    if found.state_at_ms.is_some() {
+        return;
+    }
+    for fleet in found.unknown_fleets.iter().filter(|fleet| !fleet.kept) {
+        print_note(strip_control_sequences(&format!(
+            "warning: fleet {} runs, but is not in the restored state, so this may delete its images. To keep them, run `oast operator reconcile` first.",
+            fleet.name
+        )));
+    }
+    for problem in &found.listing_problems {
+        print_note(strip_control_sequences(&format!(
+            "warning: this may delete the images of fleets from after the restored state, because {problem}."
+        )));
+    }
+}
+
 fn warn_of_problems(problems: &[String]) {
     for problem in problems {
         print_note(strip_control_sequences(&format!(
@@ -274,7 +297,7 @@ fn describe_result(args: &Args, found: &ReconcileOutput) -> String {
     for UnknownFleetOutput { name, .. } in &found.unknown_fleets {
         let _ = writeln!(
             text,
-            "Fleet {name} is kept as it runs. To manage it again, apply its file, connect its repository if that is new too, and deploy a commit."
+            "Fleet {name} is kept as it runs. To manage it again, apply its file unless you have, connect its repository if that is new too, and deploy a commit."
         );
     }
     text.push_str(match (&args.fleet, found.state_at_ms) {

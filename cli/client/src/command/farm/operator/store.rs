@@ -62,6 +62,7 @@ pub async fn run(
     match command {
         StoreCommand::Status => show_store_status(&client, output).await?,
         StoreCommand::Collect { older_than, yes } => {
+            super::reconcile::warn_of_missed_fleets(&client).await;
             let question =
                 "Delete unreferenced artifacts? Finished runs may no longer be retryable.";
             if !confirm_action(question, yes)? {

@@ -86,7 +86,25 @@ impl Ledger {
                 "worker {worker} cannot list the provider {provider}: {reason}"
             ))
         });
-        unasked.into_iter().chain(failed).collect()
+        let taken: BTreeSet<String> = answers
+            .iter()
+            .flat_map(|one| self.taken_names(one))
+            .collect();
+        unasked.into_iter().chain(failed).chain(taken).collect()
+    }
+
+    /// Describes the listed fleets that cannot be kept, because another team has declared their names.
+    fn taken_names(&self, answer: &InventoryAnswer) -> impl Iterator<Item = String> {
+        let listed = answer
+            .result
+            .iter()
+            .flat_map(|inventory| &inventory.unknown);
+        listed.filter_map(|(name, listed)| {
+            let (owner, holder) = (self.current_team(&listed.team), &self.fleets.get(name)?.spec.team);
+            (owner != holder && self.works_for(answer.worker.as_str(), owner)).then(|| format!(
+                "fleet {name} runs for team {owner}, but team {holder} has declared that name (before its first rollout, `oast resource delete fleet {name} --team {holder}` frees the name and leaves the instances)"
+            ))
+        })
     }
 
     /// Names the workers that a held farm waits for. The ledger does not know their providers, so each

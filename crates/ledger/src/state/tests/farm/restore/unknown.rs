@@ -206,6 +206,22 @@ fn a_fleet_that_was_declared_before_it_was_listed_is_kept() {
 }
 
 #[test]
+fn a_missed_fleet_whose_name_another_team_has_declared_is_reported() {
+    let mut world = restored();
+    decide_with(&mut world, &[], false);
+    assert_eq!(declare_fleet(&mut world, "blog"), Ok(None));
+    let mut answers = listing_of_blog(&world);
+    assert!(world.ledger.listing_problems(&answers).is_empty());
+    let listed = &mut answers[0].result.as_mut().expect("listed").unknown;
+    listed.get_mut("blog").expect("listed").team = name("search");
+    let problems = world.ledger.listing_problems(&answers).concat();
+    assert!(
+        problems.contains("blog runs for team search, but team payments"),
+        "{problems}"
+    );
+}
+
+#[test]
 fn no_fleet_is_created_before_the_lost_ones_are_known() {
     let mut world = restored();
     let refusal = declare_fleet(&mut world, "blog").expect_err("the name may be taken");
