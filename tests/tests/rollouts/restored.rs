@@ -74,7 +74,9 @@ async fn play(stage: &Stage) -> Result<()> {
 
     restore(stage, &file).await?;
     until("the difference is listed", LONG, async || {
-        let listed = cli.run(&["operator", "reconcile", "--dry-run"])?.said();
+        let ran = cli.run(&["operator", "reconcile", "--dry-run"])?;
+        ensure!(ran.code == 0, "{ran:?}");
+        let listed = ran.said();
         let is_listed = listed.contains("a-0, a-1: on web:2, but the restored state has web:1")
             && listed.contains("Fleet web-later (team demo) is not in the restored state")
             && listed.contains("2 instances at the provider local, on web:2")
