@@ -29,6 +29,13 @@ fn slots_of(load: SuiteLoad) -> usize {
     }
 }
 
+/// Whether a suite boots networked hosts. They share one bridge (`tests/src/hosts.rs`), so a second
+/// such suite would spend its time limit waiting.
+fn boots_hosts(suite: &TestSuite) -> bool {
+    let needs = |package: &str| suite.needs.iter().any(|name| name == package);
+    needs("systemd-container") && needs("iproute2")
+}
+
 impl<'a> SuiteQueue<'a> {
     /// Orders the suites.
     pub fn new(suites: &'a [TestSuite], cores: usize) -> SuiteQueue<'a> {
@@ -54,7 +61,11 @@ impl<'a> SuiteQueue<'a> {
         };
         let used: usize = self.running.iter().map(|suite| slots_of(suite.load)).sum();
         let is_timed = count(SuiteLoad::Timed) > 0;
+        let has_hosts = self.running.iter().any(|suite| boots_hosts(suite));
         let position = self.waiting.iter().position(|suite| {
+            if has_hosts && boots_hosts(suite) {
+                return false;
+            }
             let has_room = used + slots_of(suite.load) <= self.slots;
             match suite.load {
                 // No busy suite runs yet, because the timed ones are first in the queue.
@@ -136,6 +147,18 @@ mod tests {
         assert_eq!(start_all(&mut queue), ["failover"]);
         queue.finish("failover");
         assert_eq!(start_all(&mut queue), ["install"]);
+    }
+
+    #[test]
+    fn suites_that_boot_hosts_run_one_after_another() {
+        let mut suites = ["install", "one_host", "tls"].map(|name| suite(name, Busy, 1));
+        for suite in &mut suites[..2] {
+            suite.needs = vec!["systemd-container".to_owned(), "iproute2".to_owned()];
+        }
+        let mut queue = SuiteQueue::new(&suites, 2);
+        assert_eq!(start_all(&mut queue), ["install", "tls"]);
+        queue.finish("install");
+        assert_eq!(start_all(&mut queue), ["one_host"]);
     }
 
     #[test]
