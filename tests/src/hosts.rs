@@ -374,28 +374,36 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
-        let names: Vec<&str> = self.hosts.iter().map(|host| host.name.as_str()).collect();
-        clear(&names);
         for host in &mut self.hosts {
-            // It ends with what runs in it.
-            let _ = host.container.wait();
+            // It ends with what runs in it. One that is still starting has nothing to kill yet.
+            while matches!(host.container.try_wait(), Ok(None)) {
+                kill_processes(&host.name);
+                std::thread::sleep(Duration::from_millis(50));
+            }
             for group in control_groups(&host.name) {
                 let _ = run("find", &[&group, "-type", "d", "-delete"]);
             }
         }
+        let names: Vec<&str> = self.hosts.iter().map(|host| host.name.as_str()).collect();
+        clear(&names);
+    }
+}
+
+fn kill_processes(name: &str) {
+    let living = run("ip", &["netns", "pids", &format!("oast-{name}")]).unwrap_or_default();
+    for id in living.split_whitespace() {
+        // One that ended meanwhile is as good.
+        let _ = run("kill", &["-KILL", id]);
     }
 }
 
 /// Ends everything on these hosts and removes their networks. What is not there is none.
 fn clear(names: &[&str]) {
-    for name in names {
-        let network = format!("oast-{name}");
-        let living = run("ip", &["netns", "pids", &network]).unwrap_or_default();
-        for id in living.split_whitespace() {
-            // One that ended meanwhile is as good.
-            let _ = run("kill", &["-KILL", id]);
-        }
-        let _ = run("ip", &["netns", "del", &network]);
+    for (place, name) in names.iter().enumerate() {
+        kill_processes(name);
+        // A deleted namespace keeps its link for as long as anything refers to it, such as a closing socket.
+        let _ = run("ip", &["link", "del", &format!("oh{place}")]);
+        let _ = run("ip", &["netns", "del", &format!("oast-{name}")]);
     }
     let _ = run("ip", &["link", "del", BRIDGE]);
 }

@@ -59,3 +59,17 @@ pub(crate) fn fails(hosts: &Hosts, host: &str, script: &str, expected: &[&str]) 
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hosts_boot_after_a_lingering_network_and_a_failed_boot() -> Result<()> {
+    let test = "hosts_boot_after_a_lingering_network_and_a_failed_boot";
+    let Some(media) = InstallMedia::provide(test).await? else {
+        return Ok(());
+    };
+    let boot = |names: &[&str]| Hosts::boot(&media.image, names, &[]);
+    let first = boot(&["op"])?;
+    let _network = std::fs::File::open("/run/netns/oast-op")?;
+    drop(first);
+    ensure!(boot(&["op", "op"]).is_err(), "two hosts have one name");
+    boot(&["op"])?.on("op", "ip link show eth0").map(drop)
+}
