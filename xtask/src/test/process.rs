@@ -36,7 +36,7 @@ pub enum CpuPriority {
 /// process wants in full.
 const NICE: &str = "10";
 
-/// Runs `command` with all output in `log`; at `limit` its process group is killed.
+/// Runs `command` with all output in `log`; at `limit` its process group is ended.
 pub fn run(
     command: &mut Command,
     log: &Path,
@@ -64,8 +64,13 @@ pub fn run(
         let _ = tell.send(());
         status
     });
+    let mut is_overdue = false;
     loop {
-        match ended.recv_timeout(SIGN_OF_LIFE) {
+        let pause = match is_overdue {
+            true => SIGN_OF_LIFE,
+            false => SIGN_OF_LIFE.min(limit),
+        };
+        match ended.recv_timeout(pause) {
             Ok(()) | Err(RecvTimeoutError::Disconnected) => break,
             Err(RecvTimeoutError::Timeout) => {
                 let seconds = began.elapsed().as_secs();
@@ -74,12 +79,12 @@ pub fn run(
                     log.display()
                 );
                 if began.elapsed() > limit {
-                    println!("test:   limit of {limit:?} reached, killing process group {group}");
-                    run_to_completion(Command::new("kill").args([
-                        "-KILL",
-                        "--",
-                        &format!("-{group}"),
-                    ]))?;
+                    println!("test:   limit of {limit:?} reached, ending process group {group}");
+                    // Each of nextest's tests has its own group, to which it can only pass on a TERM.
+                    let signal = if is_overdue { "-KILL" } else { "-TERM" };
+                    is_overdue = true;
+                    let target = format!("-{group}");
+                    run_to_completion(Command::new("kill").args([signal, "--", &target]))?;
                 }
             }
         }
@@ -87,7 +92,8 @@ pub fn run(
     let status = waiter.join().expect("the waiting thread does not panic")?;
     let bytes = std::fs::read(log).with_context(|| format!("cannot read {}", log.display()))?;
     let output = String::from_utf8_lossy(&bytes).into_owned();
-    if !status.success() {
+    let succeeded = status.success() && !is_overdue;
+    if !succeeded {
         let lines: Vec<&str> = output.lines().collect();
         let end = &lines[lines.len().saturating_sub(SHOWN_LINES)..];
         // Print in one call, so that no other suite's lines are interleaved.
@@ -97,8 +103,22 @@ pub fn run(
             end.join("\n    ")
         );
     }
-    Ok(ProcessResult {
-        succeeded: status.success(),
-        output,
-    })
+    Ok(ProcessResult { succeeded, output })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_overdue_suite_can_end_its_tests_and_still_fails() -> Result<()> {
+        let log = tempfile::NamedTempFile::new()?;
+        let mut command = Command::new("sh");
+        command.args(["-c", "trap 'echo ended; exit 0' TERM; sleep 100 & wait"]);
+        let limit = Duration::from_secs(5);
+        let result = run(&mut command, log.path(), limit, CpuPriority::Normal)?;
+        assert!(result.output.contains("ended"), "{}", result.output);
+        assert!(!result.succeeded);
+        Ok(())
+    }
 }
