@@ -48,6 +48,20 @@ spec:
     )
 }
 
+async fn a_taken_name_is_reported_and_freed(stage: &Stage) -> Result<()> {
+    let team = "apiVersion: oast/v1\nkind: Team\nname: other\nspec: {}\n";
+    stage.farm.apply(team).await?;
+    let file = fleet_file(LATER, stage.farm.ports().at(13));
+    let file = file.replace("image: web", "image: other-web");
+    stage.farm.apply(&file.replace("demo", "other")).await?;
+    let findings = stage.cli.run(&["doctor"])?.said();
+    ensure!(findings.contains("team other has declared"), "{findings}");
+    let free = [
+        "resource", "delete", "fleet", LATER, "--team", "other", "--yes",
+    ];
+    stage.cli.good(&free).map(drop)
+}
+
 async fn play(stage: &Stage) -> Result<()> {
     let (cli, address) = (&stage.cli, stage.farm.ports().at(11));
     stage.farm.apply(&fleet_file(FLEET, address)).await?;
@@ -133,6 +147,7 @@ async fn play(stage: &Stage) -> Result<()> {
     );
     let asked = cli.run(&["operator", "store", "collect"])?.said();
     ensure!(asked.contains("this may delete its images"), "{asked}");
+    a_taken_name_is_reported_and_freed(stage).await?;
     stage.farm.apply(&later).await?;
     cli.good(&["operator", "reconcile", LATER, "--yes"])?;
     ensure!(stage.fleet(LATER).await?.restore == "kept");

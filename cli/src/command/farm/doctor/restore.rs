@@ -51,5 +51,26 @@ pub(super) async fn of_farm(client: &FarmClient) -> Vec<PreflightFinding> {
             "apply its file, and roll out a version",
         )
     });
-    hold.into_iter().chain(kept).chain(unknown).collect()
+    let mut findings: Vec<PreflightFinding> = hold.into_iter().chain(kept).chain(unknown).collect();
+    if !found.listing_problems.is_empty() && !only_bakes(client).await {
+        findings.extend(found.listing_problems.iter().map(|problem| {
+            let problem = strip_control_sequences(problem);
+            finding(
+                format!(
+                    "a fleet from after the restored state may be unprotected, because {problem}"
+                ),
+                "fix that, and run `oast operator reconcile`",
+            )
+        }));
+    }
+    findings
+}
+
+/// Whether the farm has no fleet, and so needs no provider.
+async fn only_bakes(client: &FarmClient) -> bool {
+    let call = client.call(|member| async move {
+        let request = v1::ListFleetsRequest::default();
+        member.fleets().list_fleets(request).await
+    });
+    call.await.is_ok_and(|list| list.fleets.is_empty())
 }

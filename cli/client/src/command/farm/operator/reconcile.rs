@@ -8,7 +8,7 @@ use oast_model::time::Timestamp;
 use oast_proto::v1;
 use serde::Serialize;
 
-use crate::client::FarmClient;
+use crate::client::{FarmClient, failure_cause};
 use crate::context::ConnectArgs;
 use crate::output::{
     DECLINED, OutputArgs, confirm_action, format_count, print_note, strip_control_sequences,
@@ -149,7 +149,7 @@ async fn reconcile(
     client: &FarmClient,
     args: &Args,
     dry_run: bool,
-) -> anyhow::Result<ReconcileOutput> {
+) -> Result<ReconcileOutput, tonic::Status> {
     let request = v1::ReconcileRequest {
         request_id: random::request_id(),
         fleet: args.fleet.clone().unwrap_or_default(),
@@ -166,9 +166,17 @@ async fn reconcile(
 
 /// Warns of the running fleets whose images a collection would not keep.
 pub(super) async fn warn_of_missed_fleets(client: &FarmClient) {
-    // An earlier farm lacks the call, and the collection reports every other failure itself.
-    let Ok(found) = reconcile(client, &Args::default(), true).await else {
-        return;
+    let found = match reconcile(client, &Args::default(), true).await {
+        Ok(found) => found,
+        // An earlier farm lacks the call.
+        Err(status) if status.code() == tonic::Code::Unimplemented => return,
+        Err(status) => {
+            print_note(strip_control_sequences(&format!(
+                "warning: cannot check for fleets that a restore has lost: {}",
+                failure_cause(&status)
+            )));
+            return;
+        }
     };
     // A held farm refuses the collection.
     if found.state_at_ms.is_some() {
