@@ -257,6 +257,9 @@ pub struct FarmRecord {
     /// The fleets from after a restored state that were kept, until they are declared.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unknown_fleets: BTreeMap<FleetName, oast_model::fleet::UnknownFleet>,
+    /// The providers without whose listing the hold was ended. They get no new fleet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unlisted_providers: Vec<oast_model::resource::ProviderKind>,
 }
 
 /// The replicated state.

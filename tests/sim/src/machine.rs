@@ -98,6 +98,7 @@ impl SimMachine {
                 enforces: true,
                 matching: [].into(),
                 lost: Default::default(),
+                unlisted: Vec::new(),
             }),
         };
         self.0.apply(at, request);

@@ -168,3 +168,43 @@ async fn a_restore_changes_no_instance_and_uses_no_version_number_again() -> Res
     stage.farm.explain(play(&stage).await)?;
     stage.farm.finish().await
 }
+
+async fn restore_without_workers(stage: &Stage) -> Result<()> {
+    let (cli, farm) = (&stage.cli, &stage.farm);
+    let file = farm.folder().join("empty.oast").display().to_string();
+    farm.newest_version().await?;
+    for worker in ["worker-1", "worker-2"] {
+        farm.kill(worker).await?;
+    }
+    cli.good(&["operator", "snapshot", "save", &file])?;
+    restore(stage, &file).await?;
+    cli.good(&["operator", "reconcile", "--allow-missing", "--yes"])?;
+    let fleet = fleet_file(FLEET, farm.ports().at(11));
+    let refusal = farm.apply(&fleet).await.err().context("it was created")?;
+    ensure!(
+        format!("{refusal:#}").contains("has not been listed"),
+        "{refusal:#}"
+    );
+    for worker in ["worker-1", "worker-2"] {
+        farm.begin(worker).await?;
+    }
+    until("the provider is listed", LONG, async || {
+        let said = cli.run(&["operator", "reconcile", "--yes"])?.said();
+        Ok(seen(
+            said.contains("Fleets can be created").then_some(()),
+            said,
+        ))
+    })
+    .await?;
+    farm.apply(&fleet).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_fleet_is_created_at_a_provider_that_was_left_out() -> Result<()> {
+    let Some(oast) = need::oast("no_fleet_is_created_at_a_provider") else {
+        return Ok(());
+    };
+    let stage = Stage::with_plan(Plan::new(&oast).members(1)).await?;
+    stage.farm.explain(restore_without_workers(&stage).await)?;
+    stage.farm.finish().await
+}

@@ -498,7 +498,7 @@ fn apply_fleet(
             "{holder} listens on {listen}: choose another address"
         )));
     }
-    ledger.check_lost_names(&spec.name)?;
+    ledger.check_lost_names(&spec)?;
     check_domains_are_free(ledger, &spec)?;
     ledger.check_policy(&spec)?;
     // Repairs would apply the new check to the running version, which could never pass it.

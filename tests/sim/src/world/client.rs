@@ -724,6 +724,7 @@ fn manual_decision(ledger: &Ledger) -> Option<Command> {
             enforces: true,
             matching: [].into(),
             lost: Default::default(),
+            unlisted: Vec::new(),
         }));
     }
     ledger.rollouts().iter().find_map(|(id, open)| {

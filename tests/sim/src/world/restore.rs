@@ -146,6 +146,7 @@ impl World {
                 fleet,
                 enforces,
                 lost,
+                unlisted: Vec::new(),
             }),
         };
         self.input(node.id, Input::Propose(Box::new((Waiter::Nobody, request))));

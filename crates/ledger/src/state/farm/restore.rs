@@ -24,6 +24,7 @@ use oast_model::ids::{RunId, Seq, TaskId};
 use oast_model::names::{FleetName, SetName};
 use oast_model::principal::{AccessVerb, Principal};
 use oast_model::reason::{EndReason, ReasonCode};
+use oast_model::resource::ProviderKind;
 use oast_model::task::{EndStatus, RunOrigin, RunRef, Task, TaskOwner};
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -77,6 +78,9 @@ pub struct RestoreDecision {
     /// See [`Ledger::lost_resources`].
     #[serde(default, skip_serializing_if = "crate::state::version::is_default")]
     pub lost: ProviderInventory,
+    /// See [`Ledger::providers_left_out`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unlisted: Vec<ProviderKind>,
 }
 
 impl FleetRecord {
@@ -355,6 +359,9 @@ fn settle_lost_resources(
         unknown.retain(|name, _| !ledger.fleets.contains(name));
         has_changed |= unknown != ledger.farm().unknown_fleets;
         ledger.farm_mut().unknown_fleets = unknown;
+        has_changed |= decision.unlisted != ledger.farm().unlisted_providers;
+        let unlisted = &mut ledger.farm_mut().unlisted_providers;
+        unlisted.clone_from(&decision.unlisted);
     }
     has_changed
 }

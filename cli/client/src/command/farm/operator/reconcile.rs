@@ -25,7 +25,7 @@ pub struct Args {
     /// Only list the differences
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// End the hold even if a provider cannot be listed; fleets from after the backup may then lose their names and images
+    /// End the hold even if a provider cannot be listed; it then gets no new fleet, and its fleets from after the backup may lose their images
     #[arg(long, conflicts_with = "fleet")]
     allow_missing: bool,
     /// Skip the confirmation
@@ -42,6 +42,7 @@ struct ReconcileOutput {
     changed: bool,
     unknown_fleets: Vec<UnknownFleetOutput>,
     listing_problems: Vec<String>,
+    returned_providers: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -91,6 +92,7 @@ impl From<v1::ReconcileResponse> for ReconcileOutput {
         ReconcileOutput {
             unknown_fleets: unknown.collect(),
             listing_problems: found.listing_problems,
+            returned_providers: found.returned_providers,
             state_at_ms: Some(found.state_at_ms).filter(|at| *at != 0),
             fleets: fleets.collect(),
             open_runs: found.open_runs,
@@ -109,6 +111,7 @@ pub async fn run(
     let mut found = reconcile(&client, args, true).await?;
     let is_open = !found.fleets.is_empty()
         || !found.unknown_fleets.is_empty()
+        || !found.returned_providers.is_empty()
         || (args.fleet.is_none() && found.state_at_ms.is_some());
     let decides = is_open && !args.dry_run;
     if output.is_text() {
@@ -205,7 +208,10 @@ fn warn_of_problems(problems: &[String]) {
 
 fn question(args: &Args, found: &ReconcileOutput) -> String {
     if found.fleets.is_empty() && found.state_at_ms.is_none() {
-        return "Keep these fleets as they run?".to_owned();
+        return match found.unknown_fleets.is_empty() {
+            true => "Allow new fleets there?".to_owned(),
+            false => "Keep these fleets as they run?".to_owned(),
+        };
     }
     let subject = match &args.fleet {
         Some(fleet) => format!("fleet {fleet}"),
@@ -276,6 +282,12 @@ fn describe_differences(found: &ReconcileOutput) -> String {
             "  {instances} at the provider {provider}, on {versions}"
         );
     }
+    for provider in &found.returned_providers {
+        let _ = writeln!(
+            text,
+            "The provider {provider} was missing at the last decision, and is listed now."
+        );
+    }
     if !found.open_runs.is_empty() {
         let _ = writeln!(text, "Open runs: {}", found.open_runs.join(", "));
     }
@@ -307,6 +319,9 @@ fn describe_result(args: &Args, found: &ReconcileOutput) -> String {
             text,
             "Fleet {name} is kept as it runs. To manage it again, apply its file unless you have, connect its repository if that is new too, and deploy a commit."
         );
+    }
+    for provider in &found.returned_providers {
+        let _ = writeln!(text, "Fleets can be created at the provider {provider}.");
     }
     text.push_str(match (&args.fleet, found.state_at_ms) {
         (_, None) => "",

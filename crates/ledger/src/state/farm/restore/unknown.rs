@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use oast_model::fleet::{ProviderInventory, UnknownFleet};
 use oast_model::ids::{ExecutionId, Seq};
 use oast_model::names::{FleetName, TeamName, WorkerName};
-use oast_model::resource::ProviderKind;
+use oast_model::resource::{FleetSpec, ProviderKind};
 use oast_model::site::is_named_by;
 
 use super::FleetRestore;
@@ -102,7 +102,7 @@ impl Ledger {
         listed.filter_map(|(name, listed)| {
             let (owner, holder) = (self.current_team(&listed.team), &self.fleets.get(name)?.spec.team);
             (owner != holder && self.works_for(answer.worker.as_str(), owner)).then(|| format!(
-                "fleet {name} runs for team {owner}, but team {holder} has declared that name (before its first rollout, `oast resource delete fleet {name} --team {holder}` frees the name and leaves the instances)"
+                "fleet {name} runs for team {owner}, but team {holder} has declared that name, and its first rollout would replace the instances (before that, `oast resource delete fleet {name} --team {holder}` frees the name and leaves them)"
             ))
         })
     }
@@ -137,6 +137,27 @@ impl Ledger {
         }
     }
 
+    /// The providers at which a new fleet could take over a missed one after this decision. A hold that
+    /// ends with problems leaves out each provider that lacks a listing, until a later decision has one.
+    pub fn providers_left_out(
+        &self,
+        answers: &[InventoryAnswer],
+        problems: &[String],
+    ) -> Vec<ProviderKind> {
+        let mut providers = match self.awaits_decision() && !problems.is_empty() {
+            true => vec![ProviderKind::Local, ProviderKind::Azure],
+            false => self.farm().unlisted_providers.clone(),
+        };
+        providers.retain(|provider| {
+            let mut asked = answers
+                .iter()
+                .filter(|one| one.provider == *provider)
+                .peekable();
+            asked.peek().is_none() || asked.any(|one| one.result.is_err())
+        });
+        providers
+    }
+
     /// Whether the ledger knows nothing of a listed fleet's instances, even if it is declared again.
     pub(super) fn is_lost_fleet(&self, name: &FleetName, listed: &UnknownFleet) -> bool {
         self.fleets.get(name).is_none_or(|fleet| {
@@ -165,8 +186,17 @@ impl Ledger {
     }
 
     /// Refuses a new fleet while it could take the name, and so the instances, of another team's lost one.
-    pub(crate) fn check_lost_names(&self, name: &FleetName) -> Result<(), CommandRejection> {
-        if !self.awaits_decision() || self.fleets.contains(name) {
+    pub(crate) fn check_lost_names(&self, spec: &FleetSpec) -> Result<(), CommandRejection> {
+        let (name, old) = (&spec.name, self.fleets.get(&spec.name));
+        if self.farm().unlisted_providers.contains(&spec.provider)
+            && old.is_none_or(|old| old.spec.provider != spec.provider)
+        {
+            return Err(CommandRejection::WrongState(format!(
+                "fleet `{name}` could take over a running one, because the provider {} has not been listed since the restore: start a worker with that provider, and run `oast operator reconcile`",
+                spec.provider.as_str()
+            )));
+        }
+        if !self.awaits_decision() || old.is_some() {
             return Ok(());
         }
         Err(CommandRejection::WrongState(format!(

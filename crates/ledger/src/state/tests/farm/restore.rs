@@ -17,6 +17,7 @@ fn decision(fleet: Option<&str>, enforces: bool) -> RestoreDecision {
         enforces,
         matching: BTreeMap::new(),
         lost: Default::default(),
+        unlisted: Vec::new(),
     }
 }
 

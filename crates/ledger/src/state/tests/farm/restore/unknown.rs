@@ -256,3 +256,34 @@ fn the_decision_deletes_the_instance_of_a_lost_execution_and_of_no_other() {
     world.settle();
     assert!(world.ledger.tasks().is_empty() && !prod(&world).has_tasks());
 }
+
+#[test]
+fn a_provider_that_the_decision_left_out_gets_no_fleet_until_it_is_listed() {
+    let settle = |world: &mut World, answers: &[InventoryAnswer]| {
+        let mut decision = decision(None, false);
+        let problems = world.ledger.listing_problems(answers);
+        decision.unlisted = world.ledger.providers_left_out(answers, &problems);
+        act(world, "ann", Command::DecideRestore(decision)).expect("ann may")
+    };
+    let (failed, listed) = (
+        answer(Err("down".to_owned())),
+        answer(Ok(ProviderInventory::default())),
+    );
+    let mut world = restored();
+    for answers in [&[][..], &failed] {
+        settle(&mut world, answers);
+        let refusal = declare_fleet(&mut world, "blog").expect_err("the name may be taken");
+        assert!(refusal.to_string().contains("local has not been listed"));
+    }
+    assert_eq!(world.ledger.check_lost_names(&prod(&world).spec), Ok(()));
+    assert_eq!(settle(&mut world, &listed), CommandReply::Done);
+    settle(&mut world, &failed);
+    assert_eq!(declare_fleet(&mut world, "blog"), Ok(None));
+    let mut moved = prod(&world).spec.clone();
+    moved.provider = ProviderKind::Azure;
+    assert!(world.ledger.check_lost_names(&moved).is_err());
+
+    let mut complete = restored();
+    settle(&mut complete, &listed);
+    assert_eq!(complete.ledger.check_lost_names(&moved), Ok(()));
+}
