@@ -9,5 +9,6 @@ pub mod diagnosis;
 pub mod fleet;
 pub mod guest;
 pub mod observe;
+mod ownership;
 pub mod probe;
 pub mod provider;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use oast_model::azure::rules::RESOURCE_TAGS_MAX;
-use oast_worker::fleets::fleet::EXECUTION_TAG;
+use oast_worker::fleets::fleet::{EXECUTION_TAG, OWNER_TAG};
 use serde_json::Value;
 
 /// The tag that names a resource's farm.
@@ -53,7 +53,7 @@ impl FarmOwner {
 
 /// Drops the optional tags from a scale set that needs all of its tags for something else.
 pub(crate) fn make_room(tags: &mut BTreeMap<String, String>) {
-    for optional in [EXECUTION_TAG, FARM] {
+    for optional in [EXECUTION_TAG, OWNER_TAG, FARM] {
         if tags.len() > RESOURCE_TAGS_MAX {
             tags.remove(optional);
         }

@@ -281,7 +281,7 @@ impl Bench {
             drain_timeout: Duration::from_millis(50),
             model: None,
             first: None,
-            tags: [("team".to_owned(), "shop".to_owned())].into(),
+            tags: oast_worker::fleets::fleet::team_tags("shop"),
             region: Some(REGION.to_owned()),
             local: None,
             domains: Vec::new(),

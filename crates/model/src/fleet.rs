@@ -333,6 +333,9 @@ pub struct FleetWatch {
     /// The farm's id, which tells its scale sets from those of another farm.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub farm: Option<String>,
+    /// The name of its team that its scale sets carry. An older leader sends none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
     /// The versions whose instances have a guest daemon.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub daemons: Vec<VersionRef>,

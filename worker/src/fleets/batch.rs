@@ -45,6 +45,7 @@ use crate::fleets::fleet::{
 };
 use crate::fleets::guest::release::{for_fleet, release_message};
 use crate::fleets::guest::{FleetDaemons, GuestClient};
+use crate::fleets::ownership::remove_foreign_sets;
 use crate::fleets::provider::{
     ErrorKind, FleetObservation, FleetProvider, ImageRef, ProviderError, SetSpec,
 };
@@ -327,10 +328,13 @@ impl BatchContext<'_> {
             deadline,
             observations.wait_for(Option::is_some),
         );
-        let observed = match observed.await {
+        let mut observed = match observed.await {
             Ok(Ok(observations)) => observations.clone().unwrap_or_default(),
             _ => return Err(self.provider_unavailable()),
         };
+        if let Some(finding) = remove_foreign_sets(&mut observed, &self.attempt.cache_owner) {
+            return Err(self.rejected(finding.to_string()));
+        }
         // A set is checked against the permanent copy, and never refers to a temporary one.
         let first = self.batch.image.clone().map(|image| {
             image_ref(&DeployImage {

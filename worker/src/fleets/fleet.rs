@@ -16,7 +16,7 @@ use oast_model::resource::{FleetSpec, OrchestrationMode, ScaleSet};
 
 use crate::fleets::provider::sets::HASH_LETTERS;
 pub(crate) use crate::fleets::provider::sets::probe_options;
-pub use crate::fleets::provider::sets::{EXECUTION_TAG, cloud_set, set_spec, team_tags};
+pub use crate::fleets::provider::sets::{EXECUTION_TAG, OWNER_TAG, cloud_set, set_spec, team_tags};
 use crate::fleets::provider::{
     FleetObservation, ImageRef, InstanceObservation, ProviderHealth, ProvisioningPhase,
 };
@@ -292,6 +292,7 @@ pub(crate) mod tests {
                 address: None,
                 model: Some(model),
                 problem: None,
+                owner: None,
                 instances: Vec::new(),
             }],
             ..FleetObservation::default()

@@ -26,7 +26,7 @@ use oast_daemon::task::{TaskHandle, TaskPolicy, TaskRegistry};
 use oast_daemon::telemetry::error_chain;
 use oast_model::codec::Packed as _;
 use oast_model::fleet::{
-    FleetWatch, GateMeasurement, GateOutcome, GateProbe, GateReading, ObservedFleet,
+    FleetFinding, FleetWatch, GateMeasurement, GateOutcome, GateProbe, GateReading, ObservedFleet,
 };
 use oast_model::pipeline::RolloutGate;
 use oast_proto::worker::v1 as wire;
@@ -37,6 +37,7 @@ use self::earlier::{EarlierGates, ask_instances};
 use crate::fleets::fleet;
 use crate::fleets::guest::GuestClient;
 use crate::fleets::guest::streams::StatusStreams;
+use crate::fleets::ownership::remove_foreign_sets;
 use crate::fleets::probe::{LogQueryService, PrometheusServer};
 use crate::fleets::provider::sets::instance_checks;
 use crate::fleets::provider::{
@@ -221,6 +222,7 @@ impl FleetObserver {
                     streams: None,
                     log_errors: LogErrorGates::new(began),
                     earlier: EarlierGates::new(began),
+                    name_conflict: None,
                 };
                 let watching = Box::pin(watcher.run());
                 let Err(panic) = contain_future(PanicScope::Watch, &subject, watching).await else {
@@ -328,6 +330,8 @@ struct FleetWatcher {
     /// The measurements for the current batch.
     log_errors: LogErrorGates,
     earlier: EarlierGates,
+    /// Present while another team has sets under the fleet's name.
+    name_conflict: Option<FleetFinding>,
 }
 
 impl FleetWatcher {
@@ -390,6 +394,8 @@ impl FleetWatcher {
                 }
                 item = stream.next() => match item {
                     Some(Ok(mut now)) => {
+                        let owner = self.spec.owner.as_deref();
+                        self.name_conflict = owner.and_then(|owner| remove_foreign_sets(&mut now, owner));
                         fleet::disown_other_content(&mut now, &self.spec.contents);
                         streams.follow(&self.spec, &now);
                         if observation.is_none() {
@@ -472,12 +478,13 @@ impl FleetWatcher {
         self.sampler.add_to(&self.spec, &mut view);
         let probe = self.spec.probe.as_ref();
         let findings = self.examiner.findings();
+        let conflict = self.name_conflict.iter().cloned();
         let mut earlier_readings = self.earlier.readings.clone();
         earlier_readings.extend(probe.and_then(|probe| self.sampler.earlier_failure(probe)));
         self.publish(ObservedFleet {
             examining: findings.is_none(),
             examined: Some(self.examiner.key),
-            findings: findings.unwrap_or_default(),
+            findings: conflict.chain(findings.unwrap_or_default()).collect(),
             readings: readings.to_vec(),
             earlier_readings,
             probed: probe.map(|probe| (probe.rollout, probe.batch)),

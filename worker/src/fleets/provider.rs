@@ -220,6 +220,8 @@ pub struct SetObservation {
     pub model: Option<ImageRef>,
     /// A problem with the set itself, if any.
     pub problem: Option<String>,
+    /// The value of its tag `oast-owner`.
+    pub owner: Option<String>,
     /// Its instances.
     pub instances: Vec<InstanceObservation>,
 }

@@ -274,6 +274,7 @@ impl LeaderReconciler {
                     keeps_probes: view.keeps_probes(fleet),
                     contents: view.contents_in_play(fleet),
                     farm: view.farm().id.clone(),
+                    owner: Some(view.fleet_owner(&fleet.spec)),
                     daemons: view.daemon_versions(fleet, self.term_state.observation(name)),
                 });
             }

@@ -16,6 +16,7 @@ use oast_azure::{
     ArmCall, ArmName, AzureClient, AzureError, ErrorClass, GroupScope, NoMeter, OpenGate,
 };
 use oast_daemon::clock::SharedClock;
+use oast_worker::fleets::fleet::OWNER_TAG;
 use oast_worker::fleets::provider::SetSpec;
 use serde::Serialize;
 use serde_json::Value;
@@ -346,6 +347,11 @@ impl ObservedSet {
     /// The name under which its fleet knows an adopted set.
     pub(super) fn adopted_as(&self) -> Option<&String> {
         self.tags.get(ADOPTED_AS)
+    }
+
+    /// The team for which the farm has created it.
+    pub(super) fn owner(&self) -> Option<String> {
+        self.tags.get(OWNER_TAG).cloned()
     }
 }
 

@@ -109,6 +109,7 @@ impl FlexibleSet<'_> {
             // Azure never creates VMs on its own.
             model: None,
             problem: None,
+            owner: set.owner(),
             instances: set.newest().map(|one| self.instance(set, one)).collect(),
         }
     }

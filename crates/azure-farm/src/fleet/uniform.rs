@@ -224,6 +224,7 @@ impl UniformSet<'_> {
             address: record.listen,
             model: members.table.images.first().cloned(),
             problem: None,
+            owner: members.set.owner(),
             instances: cells
                 .filter_map(|(slot, cell)| self.instance(members, *slot, cell))
                 .collect(),

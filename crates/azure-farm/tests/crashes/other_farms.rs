@@ -135,3 +135,22 @@ async fn farms_share_no_snapshot_and_no_vm_name() {
     let runs = site.farm.bench.look("runs").to_string();
     assert!(runs.contains("oast-5-north-1"), "{runs}");
 }
+
+#[tokio::test]
+async fn a_set_names_its_owner_even_if_the_user_has_a_tag_team() {
+    use oast_worker::fleets::fleet::{OWNER_TAG, team_tags};
+
+    let stage = Stage::new();
+    for mode in [Flexible, Uniform] {
+        let site = TestSite::new(&stage, json!({})).await;
+        let worker = worker_of(&site, Some("north"));
+        let mut set = site.set(mode, SCSI, &json!({"tags": {"team": "Cost center 7"}}));
+        set.tags = team_tags("shop");
+        site.deploy(&worker, &set, &version(1), "first").await;
+        let listed = worker.fleets.list_sets().await.expect("listed");
+        assert_eq!(listed[0].tags["team"], "Cost center 7");
+        assert_eq!(listed[0].tags[OWNER_TAG], "shop");
+        let observed = worker.fleets.observe(&set.fleet).await.expect("observed");
+        assert_eq!(observed.sets[0].owner.as_deref(), Some("shop"));
+    }
+}

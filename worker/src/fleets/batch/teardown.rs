@@ -5,6 +5,7 @@ use std::time::Duration;
 use oast_model::task::BatchOutput;
 
 use super::{BatchContext, ChangeRefusal, RETRY_MIN};
+use crate::fleets::ownership::remove_foreign_sets;
 use crate::runner::AttemptError;
 
 /// Longest interval between two queries for sets that are being deleted.
@@ -44,8 +45,9 @@ impl BatchContext<'_> {
     async fn remaining_sets(&self) -> Result<Vec<String>, AttemptError> {
         let fleet = self.batch.fleet.name.as_str();
         let observation = self.call(|| self.executor.provider.observe(fleet)).await;
-        let sets = observation.map_err(attempt_error)?.sets;
-        Ok(sets.into_iter().map(|set| set.name).collect())
+        let mut observation = observation.map_err(attempt_error)?;
+        remove_foreign_sets(&mut observation, &self.attempt.cache_owner);
+        Ok(observation.sets.into_iter().map(|set| set.name).collect())
     }
 }
 

@@ -478,6 +478,30 @@ async fn a_teardown_deletes_every_set_of_the_fleet_even_if_it_is_no_longer_decla
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_neither_replaces_nor_deletes_the_instances_of_another_team() {
+    let bench = Bench::new().await;
+    let run = async |task: u64, owner: &str, batch: &AssignedBatch| {
+        let (mut attempt, _) = bench.attempt(task, task + 1, true);
+        attempt.cache_owner = owner.to_owned();
+        bench.executor.run(&attempt, batch).await
+    };
+    let deploy = |version: u32| bench.batch(&["web-0"], Some(version), Vec::new());
+    run(10, "shop+7", &deploy(1)).await.unwrap();
+    let starts = bench.starts();
+    let refusal = run(20, "ads", &deploy(2)).await.unwrap_err();
+    assert!(refusal.reason().contains("another team"), "{refusal:?}");
+    let mut teardown = bench.batch(&[], None, Vec::new());
+    teardown.order.action = BatchAction::Remove;
+    run(30, "ads", &teardown).await.unwrap();
+    assert!(bench.seen("0").await.unwrap().is_serving());
+    assert_eq!(bench.starts(), starts);
+
+    run(40, "shop", &deploy(2)).await.unwrap();
+    assert_eq!(bench.seen("0").await.unwrap().image.version, "2");
+    bench.farm.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_provider_outage_is_an_error_and_not_an_unhealthy_instance() {
     let mut bench = Bench::new().await;
     let (attempt, _) = bench.attempt(10, 11, true);

@@ -6,7 +6,8 @@ use oast_model::names::{FleetName, TeamName};
 use oast_proto::worker::v1::shell_from_worker::Message as Up;
 
 use crate::fleets::fleet::version_of;
-use crate::fleets::provider::sets::{EXECUTION_TAG, TEAM_TAG};
+use crate::fleets::ownership::team_of;
+use crate::fleets::provider::sets::{EXECUTION_TAG, OWNER_TAG, TEAM_TAG};
 use crate::fleets::provider::{
     FleetProvider, ListedSet, ProviderError, ProviderSet, missing_provider_message,
 };
@@ -71,7 +72,6 @@ async fn take_inventory(
 }
 
 fn owners_of(set: &ListedSet) -> Option<(FleetName, TeamName)> {
-    // The name of a recreated team is followed by its id.
-    let team = set.tags.get(TEAM_TAG)?.split('+').next()?;
+    let team = team_of(set.tags.get(OWNER_TAG).or_else(|| set.tags.get(TEAM_TAG))?);
     Some((FleetName::new(set.fleet.as_str()).ok()?, team.parse().ok()?))
 }

@@ -11,6 +11,7 @@ use futures_util::StreamExt;
 use oast_daemon::clock::{Clock, with_timeout};
 use oast_guest_protocol::{InstanceProof, SessionBinding};
 
+use super::sets::OWNER_TAG;
 use super::{
     ErrorKind, FleetObservation, FleetProvider, ImageRef, InstanceObservation, OperationTarget,
     ProviderError, ProvisioningPhase, SetSpec,
@@ -154,13 +155,17 @@ impl ConformanceSuite<'_> {
 
     async fn set_is_listed_with_its_tags(&self) -> RuleVerdict {
         const RULE: &str = "list_sets shows the set's fleet and tags";
+        const OWNER: &str = "an observed set shows its owner";
         let spec = &self.setup.spec;
         let sets = expect_ok(RULE, self.provider.list_sets().await)?;
         let is_listed = sets.iter().any(|set| {
             let mut tags = spec.tags.iter();
             set.fleet == spec.fleet && tags.all(|(name, value)| set.tags.get(name) == Some(value))
         });
-        check_rule(RULE, is_listed, &sets)
+        check_rule(RULE, is_listed, &sets)?;
+        let fleet = expect_ok(OWNER, self.provider.observe(&spec.fleet).await)?;
+        let owners = fleet.sets.iter().map(|set| set.owner.as_ref());
+        check_rule(OWNER, owners.eq([spec.tags.get(OWNER_TAG)]), &fleet)
     }
 
     async fn instance_is_created_once(&self) -> RuleVerdict {

@@ -16,8 +16,10 @@ use super::{HealthCheck, ImageRef, InstanceChecks, SetSpec};
 /// The length of the hash that ends a long name.
 pub(crate) const HASH_LETTERS: usize = 16;
 
-/// The tag that names a set's owner.
+/// The tag that names a set's owner. On Azure, the user's tags and policies can replace it.
 pub(crate) const TEAM_TAG: &str = "team";
+/// The same under a reserved name. Adopted sets and those of earlier versions lack it.
+pub const OWNER_TAG: &str = "oast-owner";
 /// The tag that names the execution of a temporary set.
 pub const EXECUTION_TAG: &str = "oast-execution";
 
@@ -80,7 +82,8 @@ pub fn set_spec(fleet: &FleetSpec, set: &ScaleSet, model: Option<ImageRef>) -> S
 /// The tags that name a set's owner. Data disks and adopted sets outlive a team, so the name of a
 /// recreated team includes its id.
 pub fn team_tags(owner: &str) -> BTreeMap<String, String> {
-    [(TEAM_TAG.to_owned(), owner.to_owned())].into()
+    let tags = [TEAM_TAG, OWNER_TAG].map(|tag| (tag.to_owned(), owner.to_owned()));
+    tags.into()
 }
 
 /// Converts the keys of a check to the options of its probe.

@@ -184,7 +184,7 @@ impl Ledger {
     }
 
     /// The name of its team that a fleet's instances and cloud resources carry.
-    pub(crate) fn fleet_owner(&self, fleet: &FleetSpec) -> String {
+    pub fn fleet_owner(&self, fleet: &FleetSpec) -> String {
         let first = self.first_owner_of(&fleet.name);
         first.map_or_else(|| self.cache_owner(&fleet.team), str::to_owned)
     }

@@ -266,6 +266,7 @@ async fn the_watcher_merges_the_daemons_status_and_keeps_its_stream_across_watch
     });
     let watch = |look: u64| {
         let spec = FleetWatch {
+            owner: None,
             fleet: app.bench.fleet.clone(),
             probe: None,
             look,
@@ -368,6 +369,7 @@ async fn many_streams_share_one_ticket_and_their_figures_are_published_on_reques
         instances.push(InstanceObservation { id, ..first });
     }
     let mut spec = FleetWatch {
+        owner: None,
         fleet: app.bench.fleet.clone(),
         probe: None,
         look: 0,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use oast_proto::localcloud::v1 as wire;
 
+use crate::fleets::provider::sets::OWNER_TAG;
 use crate::fleets::provider::{
     DaemonEndpoint, FleetObservation, ImageRef, InstanceObservation, ProviderHealth,
     ProvisioningPhase, SetObservation, SetSpec,
@@ -69,6 +70,7 @@ pub(super) fn set_observation(state: &wire::SetState) -> SetObservation {
     let set = state.set.clone().unwrap_or_default();
     let spec = set.spec.unwrap_or_default();
     SetObservation {
+        owner: spec.tags.get(OWNER_TAG).cloned(),
         name: spec.name,
         etag: set.etag,
         address: set.address.parse().ok(),
