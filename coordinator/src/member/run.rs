@@ -358,6 +358,8 @@ async fn run_member(
         TaskPolicy::SERVICE,
         Arc::clone(&leader).run(shutdown.clone()),
     );
+    let listing = Arc::clone(&leader).take_late_inventories(shutdown.clone());
+    tasks.spawn("late-inventories", TaskPolicy::SERVICE, listing);
     let store = artifacts.clone();
     let keeper = HistoryPruner::new(
         farm.clone(),

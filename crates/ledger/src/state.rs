@@ -66,7 +66,8 @@ pub use farm::outbox::{
 };
 pub use farm::placement::{MigrationPhase, PlacementChange, StoreMigration, StorePlacement};
 pub use farm::restore::{
-    FleetRestore, InventoryAnswer, RestoreDecision, RestoreHold, RestoreScan, SetSizes,
+    FleetRestore, InventoryAnswer, MissingListing, RestoreDecision, RestoreHold, RestoreScan,
+    SetSizes,
 };
 pub use farm::store::StoreIdentity;
 pub use fleets::defaults::FleetDefaults;
@@ -257,9 +258,9 @@ pub struct FarmRecord {
     /// The fleets from after a restored state that were kept, until they are declared.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unknown_fleets: BTreeMap<FleetName, oast_model::fleet::UnknownFleet>,
-    /// The providers without whose listing the hold was ended. They get no new fleet.
+    /// The listings without which the hold was ended. Until then, those teams create no fleet there.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unlisted_providers: Vec<oast_model::resource::ProviderKind>,
+    pub missing_listings: Vec<MissingListing>,
 }
 
 /// The replicated state.

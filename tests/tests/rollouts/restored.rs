@@ -56,6 +56,12 @@ async fn a_taken_name_is_reported_and_freed(stage: &Stage) -> Result<()> {
     stage.farm.apply(&file.replace("demo", "other")).await?;
     let findings = stage.cli.run(&["doctor"])?.said();
     ensure!(findings.contains("team other has declared"), "{findings}");
+    until("the fleet shows the conflict", LONG, async || {
+        let shown = stage.cli.run(&["fleet", "show", LATER])?.said();
+        let is_shown = shown.contains("another team has scale sets") && !shown.contains("web:2");
+        Ok(seen(is_shown.then_some(()), shown))
+    })
+    .await?;
     let free = [
         "resource", "delete", "fleet", LATER, "--team", "other", "--yes",
     ];
@@ -173,14 +179,18 @@ async fn restore_without_workers(stage: &Stage) -> Result<()> {
     let (cli, farm) = (&stage.cli, &stage.farm);
     let file = farm.folder().join("empty.oast").display().to_string();
     farm.newest_version().await?;
+    cli.good(&["operator", "snapshot", "save", &file])?;
+    let later = fleet_file(LATER, farm.ports().at(12));
+    farm.apply(&later).await?;
+    stage.aim(LATER, "{ soak: 200ms }", &[])?;
+    stage.change("monday", "Oast")?;
+    cli.good(&["run"])?;
     for worker in ["worker-1", "worker-2"] {
         farm.kill(worker).await?;
     }
-    cli.good(&["operator", "snapshot", "save", &file])?;
     restore(stage, &file).await?;
     cli.good(&["operator", "reconcile", "--allow-missing", "--yes"])?;
-    let fleet = fleet_file(FLEET, farm.ports().at(11));
-    let refusal = farm.apply(&fleet).await.err().context("it was created")?;
+    let refusal = farm.apply(&later).await.err().context("it was created")?;
     ensure!(
         format!("{refusal:#}").contains("has not been listed"),
         "{refusal:#}"
@@ -188,23 +198,24 @@ async fn restore_without_workers(stage: &Stage) -> Result<()> {
     for worker in ["worker-1", "worker-2"] {
         farm.begin(worker).await?;
     }
-    until("the provider is listed", LONG, async || {
-        let said = cli.run(&["operator", "reconcile", "--yes"])?.said();
-        Ok(seen(
-            said.contains("Fleets can be created").then_some(()),
-            said,
-        ))
+    until("the fleet is kept without a decision", LONG, async || {
+        let said = cli.run(&["operator", "reconcile", "--dry-run"])?.said();
+        Ok(seen(said.contains("and was kept").then_some(()), said))
     })
     .await?;
-    farm.apply(&fleet).await.map(drop)
+    cli.run(&["operator", "store", "collect", "--yes"])?
+        .failed(1, &["nothing is collected", LATER])?;
+    farm.apply(&later).await?;
+    ensure!(stage.fleet(LATER).await?.restore == "kept");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_fleet_is_created_at_a_provider_that_was_left_out() -> Result<()> {
-    let Some(oast) = need::oast("no_fleet_is_created_at_a_provider") else {
+async fn a_fleet_at_a_provider_that_was_left_out_is_kept_once_a_worker_returns() -> Result<()> {
+    let Some(oast) = need::oast("a_fleet_at_a_provider_that_was_left_out") else {
         return Ok(());
     };
-    let stage = Stage::with_plan(Plan::new(&oast).members(1)).await?;
+    let stage = Stage::with_plan(Plan::new(&oast).members(1).shared_base()).await?;
     stage.farm.explain(restore_without_workers(&stage).await)?;
     stage.farm.finish().await
 }

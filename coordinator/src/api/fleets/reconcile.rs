@@ -95,14 +95,7 @@ impl FleetsApi {
                 true => [view.listing_problems(&answers), absent].concat(),
                 false => Vec::new(),
             },
-            returned_providers: Vec::new(),
         };
-        let unlisted = view.providers_left_out(&answers, &response.listing_problems);
-        if named.is_none() && is_administrator {
-            let earlier = view.farm().unlisted_providers.iter();
-            let returned = earlier.filter(|provider| !unlisted.contains(provider));
-            response.returned_providers = returned.map(|one| one.as_str().to_owned()).collect();
-        }
         if !request.dry_run {
             if !request.allow_missing {
                 view.check_inventory(&response.listing_problems)
@@ -113,7 +106,7 @@ impl FleetsApi {
                 enforces: request.enforce,
                 matching,
                 lost,
-                unlisted,
+                unlisted: view.missing_listings(&answers),
             });
             let written = self.write(caller, id, command).await?;
             response.changed = written.answer != CommandReply::Unchanged;

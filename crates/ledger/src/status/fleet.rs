@@ -219,7 +219,10 @@ fn active_condition(rollout: &Rollout, status: &StatusSummary) -> StatusSummary 
 fn restore_condition(restore: FleetRestore) -> StatusSummary {
     let (state, reason) = match restore {
         FleetRestore::Undecided => ("restored", "waits for `oast operator reconcile`"),
-        FleetRestore::Kept { .. } => ("kept", "not managed since the restore: roll out a version"),
+        FleetRestore::Kept { .. } => (
+            "kept",
+            "not managed since the restore: roll out a version, or repeat `oast operator reconcile`",
+        ),
     };
     StatusSummary::new(state, StatusLevel::Warning, reason)
 }

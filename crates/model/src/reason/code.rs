@@ -143,7 +143,7 @@ reason_codes! {
     "restore_undecided" RestoreUndecided { fleet: FleetName }
         => "the farm was restored, so fleet `{fleet}` stays as it is until `oast operator reconcile`";
     "kept_after_restore" KeptAfterRestore { fleet: FleetName }
-        => "fleet `{fleet}` has kept instances that differ from the restored state, until a version is rolled out";
+        => "fleet `{fleet}` was kept as it ran after a restore, until a version is rolled out or `oast operator reconcile` finds that it matches";
     "began_during_restore" BeganDuringRestore { fleet: FleetName }
         => "its commit may be from before the decision on the restored fleet `{fleet}`, and the lost farm may have rolled it back";
     "ended_after_restore" EndedAfterRestore { by: String }

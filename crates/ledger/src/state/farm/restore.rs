@@ -24,7 +24,6 @@ use oast_model::ids::{RunId, Seq, TaskId};
 use oast_model::names::{FleetName, SetName};
 use oast_model::principal::{AccessVerb, Principal};
 use oast_model::reason::{EndReason, ReasonCode};
-use oast_model::resource::ProviderKind;
 use oast_model::task::{EndStatus, RunOrigin, RunRef, Task, TaskOwner};
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -38,7 +37,7 @@ use crate::state::{
     ApplyContext, CommandRejection, CommandReply, FleetRecord, FleetTarget, Ledger, RolloutPhase,
 };
 pub use rescan::RestoreScan;
-pub use unknown::InventoryAnswer;
+pub use unknown::{InventoryAnswer, MissingListing};
 
 /// The incarnation of a worker that has not connected since a restore.
 const NO_INCARNATION: u64 = 0;
@@ -78,9 +77,9 @@ pub struct RestoreDecision {
     /// See [`Ledger::lost_resources`].
     #[serde(default, skip_serializing_if = "crate::state::version::is_default")]
     pub lost: ProviderInventory,
-    /// See [`Ledger::providers_left_out`].
+    /// See [`Ledger::missing_listings`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unlisted: Vec<ProviderKind>,
+    pub unlisted: Vec<MissingListing>,
 }
 
 impl FleetRecord {
@@ -359,8 +358,8 @@ fn settle_lost_resources(
         unknown.retain(|name, _| !ledger.fleets.contains(name));
         has_changed |= unknown != ledger.farm().unknown_fleets;
         ledger.farm_mut().unknown_fleets = unknown;
-        has_changed |= decision.unlisted != ledger.farm().unlisted_providers;
-        let unlisted = &mut ledger.farm_mut().unlisted_providers;
+        has_changed |= decision.unlisted != ledger.farm().missing_listings;
+        let unlisted = &mut ledger.farm_mut().missing_listings;
         unlisted.clone_from(&decision.unlisted);
     }
     has_changed

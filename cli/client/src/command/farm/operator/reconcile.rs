@@ -25,7 +25,7 @@ pub struct Args {
     /// Only list the differences
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// End the hold even if a provider cannot be listed; it then gets no new fleet, and its fleets from after the backup may lose their images
+    /// End the hold even if a provider cannot be listed; until it can, it gets no new fleet, and its fleets from after the backup may lose their images
     #[arg(long, conflicts_with = "fleet")]
     allow_missing: bool,
     /// Skip the confirmation
@@ -42,7 +42,6 @@ struct ReconcileOutput {
     changed: bool,
     unknown_fleets: Vec<UnknownFleetOutput>,
     listing_problems: Vec<String>,
-    returned_providers: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -92,7 +91,6 @@ impl From<v1::ReconcileResponse> for ReconcileOutput {
         ReconcileOutput {
             unknown_fleets: unknown.collect(),
             listing_problems: found.listing_problems,
-            returned_providers: found.returned_providers,
             state_at_ms: Some(found.state_at_ms).filter(|at| *at != 0),
             fleets: fleets.collect(),
             open_runs: found.open_runs,
@@ -111,7 +109,6 @@ pub async fn run(
     let mut found = reconcile(&client, args, true).await?;
     let is_open = !found.fleets.is_empty()
         || !found.unknown_fleets.is_empty()
-        || !found.returned_providers.is_empty()
         || (args.fleet.is_none() && found.state_at_ms.is_some());
     let decides = is_open && !args.dry_run;
     if output.is_text() {
@@ -208,10 +205,7 @@ fn warn_of_problems(problems: &[String]) {
 
 fn question(args: &Args, found: &ReconcileOutput) -> String {
     if found.fleets.is_empty() && found.state_at_ms.is_none() {
-        return match found.unknown_fleets.is_empty() {
-            true => "Allow new fleets there?".to_owned(),
-            false => "Keep these fleets as they run?".to_owned(),
-        };
+        return "Keep these fleets as they run?".to_owned();
     }
     let subject = match &args.fleet {
         Some(fleet) => format!("fleet {fleet}"),
@@ -282,12 +276,6 @@ fn describe_differences(found: &ReconcileOutput) -> String {
             "  {instances} at the provider {provider}, on {versions}"
         );
     }
-    for provider in &found.returned_providers {
-        let _ = writeln!(
-            text,
-            "The provider {provider} was missing at the last decision, and is listed now."
-        );
-    }
     if !found.open_runs.is_empty() {
         let _ = writeln!(text, "Open runs: {}", found.open_runs.join(", "));
     }
@@ -320,8 +308,10 @@ fn describe_result(args: &Args, found: &ReconcileOutput) -> String {
             "Fleet {name} is kept as it runs. To manage it again, apply its file unless you have, connect its repository if that is new too, and deploy a commit."
         );
     }
-    for provider in &found.returned_providers {
-        let _ = writeln!(text, "Fleets can be created at the provider {provider}.");
+    if found.state_at_ms.is_some() && !found.listing_problems.is_empty() {
+        text.push_str(
+            "A provider that was left out gets no new fleet until a worker lists it. The farm then keeps the fleets that it finds there.\n",
+        );
     }
     text.push_str(match (&args.fleet, found.state_at_ms) {
         (_, None) => "",

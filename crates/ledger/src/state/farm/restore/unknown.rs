@@ -3,7 +3,7 @@
 //! An unknown fleet that an operator has kept holds its name, its domains and its images until its team
 //! declares it again. It then starts in the state `kept`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use oast_model::fleet::{ProviderInventory, UnknownFleet};
 use oast_model::ids::{ExecutionId, Seq};
@@ -11,7 +11,7 @@ use oast_model::names::{FleetName, TeamName, WorkerName};
 use oast_model::resource::{FleetSpec, ProviderKind};
 use oast_model::site::is_named_by;
 
-use super::FleetRestore;
+use super::{FleetRestore, RestoreDecision};
 use crate::state::{CommandRejection, ForeignPosition, Ledger};
 
 /// A worker's listing of a provider.
@@ -25,9 +25,12 @@ pub struct InventoryAnswer {
     pub result: Result<ProviderInventory, String>,
 }
 
+/// A provider that has not been listed since a restore: for one team, or else for all.
+pub type MissingListing = (ProviderKind, Option<TeamName>);
+
 impl Ledger {
-    /// What the providers have and the ledger has lost. A worker speaks only for the teams that it works
-    /// for, and a kept fleet stays until such a worker misses it.
+    /// What the providers have and the ledger has lost. Any worker can reserve a free name. Otherwise it
+    /// speaks only for the teams that it works for, and a kept fleet stays until such a worker misses it.
     pub fn lost_resources(&self, answers: &[InventoryAnswer]) -> ProviderInventory {
         let mut unlisted = self.farm().unknown_fleets.clone();
         let mut lost = ProviderInventory::default();
@@ -40,7 +43,8 @@ impl Ledger {
             unlisted
                 .retain(|_, fleet| fleet.provider != answer.provider || !speaks_for(&fleet.team));
             for (name, fleet) in &inventory.unknown {
-                if speaks_for(&fleet.team) && self.is_lost_fleet(name, fleet) {
+                let is_free = !self.fleets.contains(name) && !lost.unknown.contains_key(name);
+                if (is_free || speaks_for(&fleet.team)) && self.is_lost_fleet(name, fleet) {
                     lost.unknown.insert(name.clone(), fleet.clone());
                 }
             }
@@ -102,7 +106,7 @@ impl Ledger {
         listed.filter_map(|(name, listed)| {
             let (owner, holder) = (self.current_team(&listed.team), &self.fleets.get(name)?.spec.team);
             (owner != holder && self.works_for(answer.worker.as_str(), owner)).then(|| format!(
-                "fleet {name} runs for team {owner}, but team {holder} has declared that name, and its first rollout would replace the instances (before that, `oast resource delete fleet {name} --team {holder}` frees the name and leaves them)"
+                "fleet {name} runs for team {owner}, but team {holder} has declared that name (`oast resource delete fleet {name} --team {holder}` frees it, and leaves the instances)"
             ))
         })
     }
@@ -137,25 +141,54 @@ impl Ledger {
         }
     }
 
-    /// The providers at which a new fleet could take over a missed one after this decision. A hold that
-    /// ends with problems leaves out each provider that lacks a listing, until a later decision has one.
-    pub fn providers_left_out(
-        &self,
-        answers: &[InventoryAnswer],
-        problems: &[String],
-    ) -> Vec<ProviderKind> {
-        let mut providers = match self.awaits_decision() && !problems.is_empty() {
-            true => vec![ProviderKind::Local, ProviderKind::Azure],
-            false => self.farm().unlisted_providers.clone(),
+    /// The listings that are still missing after a decision with these answers. Even a decision without
+    /// problems may lack some: the ledger does not know the workers that joined after the restored state.
+    pub fn missing_listings(&self, answers: &[InventoryAnswer]) -> Vec<MissingListing> {
+        let mut missing = match self.awaits_decision() {
+            true => vec![(ProviderKind::Local, None), (ProviderKind::Azure, None)],
+            false => self.farm().missing_listings.clone(),
         };
-        providers.retain(|provider| {
-            let mut asked = answers
-                .iter()
-                .filter(|one| one.provider == *provider)
-                .peekable();
-            asked.peek().is_none() || asked.any(|one| one.result.is_err())
-        });
-        providers
+        for answer in answers.iter().filter(|answer| answer.result.is_ok()) {
+            let provider = answer.provider;
+            if let Some(index) = missing.iter().position(|one| *one == (provider, None)) {
+                missing.remove(index);
+                missing.extend(self.teams.keys().map(|team| (provider, Some(team.clone()))));
+            }
+            missing.retain(|one| !self.can_supply(&answer.worker, provider, one));
+        }
+        missing
+    }
+
+    /// Whether the farm has left its hold without this worker's listing, or an equivalent one.
+    pub fn awaits_listing(&self, worker: &WorkerName, provider: ProviderKind) -> bool {
+        let mut missing = self.farm().missing_listings.iter();
+        !self.awaits_decision() && missing.any(|one| self.can_supply(worker, provider, one))
+    }
+
+    /// Completes the farm's decision with listings that came after it. It only reserves fleets.
+    pub fn late_decision(&self, answers: &[InventoryAnswer]) -> Option<RestoreDecision> {
+        let unlisted = self.missing_listings(answers);
+        let is_new = !self.awaits_decision() && unlisted != self.farm().missing_listings;
+        is_new.then(|| RestoreDecision {
+            fleet: None,
+            enforces: false,
+            matching: BTreeMap::new(),
+            lost: ProviderInventory {
+                executions: BTreeMap::new(),
+                ..self.lost_resources(answers)
+            },
+            unlisted,
+        })
+    }
+
+    fn can_supply(
+        &self,
+        worker: &WorkerName,
+        provider: ProviderKind,
+        (wanted, team): &MissingListing,
+    ) -> bool {
+        let works_for = |team: &TeamName| self.works_for(worker.as_str(), self.current_team(team));
+        *wanted == provider && team.as_ref().is_none_or(works_for)
     }
 
     /// Whether the ledger knows nothing of a listed fleet's instances, even if it is declared again.
@@ -185,14 +218,19 @@ impl Ledger {
         all.map(|(name, fleet)| (name, self.current_team(&fleet.team), fleet))
     }
 
-    /// Refuses a new fleet while it could take the name, and so the instances, of another team's lost one.
+    /// Refuses a new fleet or domain while it could be that of another team's lost fleet.
     pub(crate) fn check_lost_names(&self, spec: &FleetSpec) -> Result<(), CommandRejection> {
-        let (name, old) = (&spec.name, self.fleets.get(&spec.name));
-        if self.farm().unlisted_providers.contains(&spec.provider)
-            && old.is_none_or(|old| old.spec.provider != spec.provider)
-        {
+        let (name, team, old) = (&spec.name, &spec.team, self.fleets.get(&spec.name));
+        let takes_more = old.is_none_or(|old| {
+            let is_new = |domain: &String| !old.spec.domains.contains(domain);
+            old.spec.provider != spec.provider || spec.domains.iter().any(is_new)
+        });
+        let is_own = |(provider, of): &MissingListing| {
+            *provider == spec.provider && of.as_ref().is_none_or(|of| self.current_team(of) == team)
+        };
+        if takes_more && self.farm().missing_listings.iter().any(is_own) {
             return Err(CommandRejection::WrongState(format!(
-                "fleet `{name}` could take over a running one, because the provider {} has not been listed since the restore: start a worker with that provider, and run `oast operator reconcile`",
+                "fleet `{name}` could take the name or a domain of a running one, because the provider {} has not been listed for team {team} since the restore: try again once the team has a connected worker that reaches it",
                 spec.provider.as_str()
             )));
         }

@@ -257,33 +257,90 @@ fn the_decision_deletes_the_instance_of_a_lost_execution_and_of_no_other() {
     assert!(world.ledger.tasks().is_empty() && !prod(&world).has_tasks());
 }
 
+fn end_hold(world: &mut World, answers: &[InventoryAnswer]) {
+    let mut decision = decision(None, false);
+    decision.matching.insert(name("web-prod"), SetSizes::new());
+    decision.lost = world.ledger.lost_resources(answers);
+    decision.unlisted = world.ledger.missing_listings(answers);
+    act(world, "ann", Command::DecideRestore(decision)).expect("ann may");
+}
+
 #[test]
-fn a_provider_that_the_decision_left_out_gets_no_fleet_until_it_is_listed() {
-    let settle = |world: &mut World, answers: &[InventoryAnswer]| {
-        let mut decision = decision(None, false);
-        let problems = world.ledger.listing_problems(answers);
-        decision.unlisted = world.ledger.providers_left_out(answers, &problems);
-        act(world, "ann", Command::DecideRestore(decision)).expect("ann may")
-    };
-    let (failed, listed) = (
-        answer(Err("down".to_owned())),
-        answer(Ok(ProviderInventory::default())),
-    );
-    let mut world = restored();
+fn a_provider_that_the_decision_left_out_gets_no_fleet_or_domain_until_it_is_listed() {
+    let failed = answer(Err("down".to_owned()));
     for answers in [&[][..], &failed] {
-        settle(&mut world, answers);
-        let refusal = declare_fleet(&mut world, "blog").expect_err("the name may be taken");
-        assert!(refusal.to_string().contains("local has not been listed"));
+        let mut world = restored();
+        assert_eq!(world.ledger.late_decision(&listing_of_blog(&world)), None);
+        end_hold(&mut world, answers);
+        for fleet in ["blog", "web-prod"] {
+            let refusal = declare_fleet(&mut world, fleet).expect_err("it may be taken");
+            assert!(refusal.to_string().contains("local has not been listed"));
+        }
+        assert_eq!(world.ledger.check_lost_names(&prod(&world).spec), Ok(()));
+        assert_eq!(world.ledger.late_decision(&failed), None);
+        assert!(
+            world
+                .ledger
+                .awaits_listing(&name("w1"), ProviderKind::Local)
+        );
+
+        let listed = listing_of_blog(&world);
+        let late = world.ledger.late_decision(&listed).expect("it is news");
+        world.farm(Command::DecideRestore(late));
+        assert!(
+            !world
+                .ledger
+                .awaits_listing(&name("w1"), ProviderKind::Local)
+        );
+        assert_eq!(world.ledger.late_decision(&listed), None);
+        let obstacle = world.ledger.collection_obstacle();
+        assert!(obstacle.is_some_and(|why| why.contains("`blog`")));
+        let state = declare_fleet(&mut world, "blog");
+        assert!(matches!(state, Ok(Some(FleetRestore::Kept { .. }))));
     }
-    assert_eq!(world.ledger.check_lost_names(&prod(&world).spec), Ok(()));
-    assert_eq!(settle(&mut world, &listed), CommandReply::Done);
-    settle(&mut world, &failed);
-    assert_eq!(declare_fleet(&mut world, "blog"), Ok(None));
+}
+
+#[test]
+fn a_provider_whose_workers_joined_after_the_backup_is_awaited_too() {
+    let (mut world, listed) = (restored(), answer(Ok(ProviderInventory::default())));
+    assert!(world.ledger.listing_problems(&listed).is_empty());
+    end_hold(&mut world, &listed);
     let mut moved = prod(&world).spec.clone();
     moved.provider = ProviderKind::Azure;
     assert!(world.ledger.check_lost_names(&moved).is_err());
+    assert!(
+        world
+            .ledger
+            .awaits_listing(&name("w9"), ProviderKind::Azure)
+    );
+    assert_eq!(declare_fleet(&mut world, "blog"), Ok(None));
+}
 
-    let mut complete = restored();
-    settle(&mut complete, &listed);
-    assert_eq!(complete.ledger.check_lost_names(&moved), Ok(()));
+#[test]
+fn another_teams_worker_reserves_what_it_sees_but_replaces_no_teams_own_listing() {
+    let mut world = restored();
+    let resource = Box::new(Resource::Team(TeamSpec::new(name("search"))));
+    world.farm(Command::ApplyResource {
+        resource,
+        expected: None,
+    });
+    teams::ownership::reserve(&mut world, "w2", "search");
+    let mut answers = listing_of_blog(&world);
+    answers[0].worker = name("w2");
+    end_hold(&mut world, &answers);
+    let ledger = &world.ledger;
+    assert_eq!(
+        ledger.key_for(ScopedKind::Fleet, &name("search"), "blog"),
+        "search/blog"
+    );
+    assert!(!ledger.awaits_listing(&name("w2"), ProviderKind::Local));
+    assert!(ledger.awaits_listing(&name("w1"), ProviderKind::Local));
+
+    let listed = &mut answers[0].result.as_mut().expect("listed").unknown;
+    listed.get_mut("blog").expect("listed").team = name("search");
+    assert_eq!(
+        ledger.lost_resources(&answers).unknown["blog"].team,
+        name::<TeamName>("payments")
+    );
+    assert!(declare_fleet(&mut world, "blog").is_err());
 }
