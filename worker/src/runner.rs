@@ -28,6 +28,7 @@ use oast_daemon::panic::{PanicScope, contain_future};
 use oast_daemon::task::{TaskPolicy, TaskRegistry, run_holding};
 use oast_daemon::telemetry::error_chain;
 use oast_daemon::trace;
+use oast_http::DeferredDelays;
 use oast_model::ids::{LeaseToken, RunId, TaskId};
 use oast_model::names::{SecretName, TeamName};
 use oast_model::pipeline::StartConditions;
@@ -176,6 +177,8 @@ pub struct TaskAttempt {
     pub secret_versions: BTreeMap<SecretName, String>,
     /// A secret in a layer, a failed unit and a missing agent are errors rather than warnings.
     pub is_strict: bool,
+    /// Receives the delays of rate limits, if the leader waits them out between attempts.
+    pub deferred_delays: Option<DeferredDelays>,
     /// The farm's id. A leader below cluster version 4 sends none.
     pub farm: Option<String>,
     /// The commit that the task has fetched, which describes the run even if the task then fails.
@@ -212,6 +215,7 @@ impl TaskAttempt {
             secrets: Arc::default(),
             secret_versions: BTreeMap::new(),
             is_strict: false,
+            deferred_delays: None,
             farm: None,
             commit: Arc::default(),
             evidence: None,
@@ -486,6 +490,7 @@ impl TaskRunner {
             secrets: Arc::new(SecretValues(assignment.secrets)),
             secret_versions: assignment.secret_versions,
             is_strict: assignment.is_strict,
+            deferred_delays: assignment.defers_delays.then(DeferredDelays::default),
             farm: assignment.farm,
             commit: Arc::default(),
             evidence: Some(evidence::EvidenceWriter::new(
@@ -497,6 +502,7 @@ impl TaskRunner {
             outbox: options.outbox.clone(),
         };
         let fetched = attempt.commit.clone();
+        let deferred = attempt.deferred_delays.clone();
         let worker = self.inner.worker.clone();
         let (work, span) = (assignment.work, assignment.trace);
         let working = (log.end_on_drop(&options.tasks), slot, working);
@@ -525,6 +531,15 @@ impl TaskRunner {
             };
             if let AttemptOutcome::Failed { commit, .. } = &mut outcome {
                 *commit = fetched.get().cloned();
+            }
+            if let AttemptOutcome::Errored {
+                is_outage,
+                retry_after,
+                ..
+            } = &mut outcome
+                && let Some(delay) = deferred.as_ref().and_then(DeferredDelays::longest)
+            {
+                (*is_outage, *retry_after) = (true, Some(delay));
             }
             if let AttemptOutcome::Succeeded(output) = &outcome
                 && let WorkOutput::Batch(batch) = &**output
@@ -640,6 +655,7 @@ fn log_attempt_error(log: &TaskLog, halt: AttemptError) -> AttemptOutcome {
                 reason,
                 is_permanent: true,
                 is_outage: false,
+                retry_after: None,
             }
         }
         AttemptError::Skipped { reason, starts } => {

@@ -49,6 +49,8 @@ pub struct FetchOptions {
     pub read_timeout: Duration,
     /// The package cache is pruned to this many bytes (default 4 GiB).
     pub cache_bytes_max: u64,
+    /// See [`HttpOptions::deferred_delays`].
+    pub deferred_delays: Option<oast_http::DeferredDelays>,
 }
 
 impl Default for FetchOptions {
@@ -62,6 +64,7 @@ impl Default for FetchOptions {
             connect_timeout: Duration::from_secs(10),
             read_timeout: Duration::from_secs(30),
             cache_bytes_max: 4 << 30,
+            deferred_delays: None,
         }
     }
 }
@@ -143,6 +146,7 @@ impl CachingFetcher {
             idle_timeout: Some(options.read_timeout),
             follow_redirects: true,
             retry_after_budget: RETRY_AFTER_BUDGET,
+            deferred_delays: options.deferred_delays.clone(),
             ..HttpOptions::default()
         };
         if let Some(proxy) = &options.proxy {
@@ -539,6 +543,8 @@ impl CachingFetcher {
         url: &str,
         mut run: impl FnMut() -> Result<T, FetchError>,
     ) -> Result<T, FetchError> {
+        let deferred = self.options.deferred_delays.as_ref();
+        let is_deferred = || deferred.is_some_and(|delays| delays.longest().is_some());
         let mut pause = self.options.backoff;
         let mut attempt = 1;
         loop {
@@ -551,6 +557,11 @@ impl CachingFetcher {
                 Err(FetchError::Unreachable { url, .. }) if self.cancel.is_cancelled() => {
                     return Err(FetchError::Cancelled { url });
                 }
+                Err(
+                    error @ FetchError::Status {
+                        status: 429 | 503, ..
+                    },
+                ) if is_deferred() => return Err(error),
                 Err(error) if error.is_transient() && attempt < self.options.attempts => {
                     tracing::debug!(url = %redact_archive_urls(url), attempt, %error, "Fetch failed; will try again.");
                     self.pause(pause);

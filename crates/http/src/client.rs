@@ -24,7 +24,7 @@ use crate::error::HttpError;
 use crate::proxy::{ProxyServer, ProxySettings};
 use crate::request::{HttpRequest, basic_authorization};
 use crate::response::{HttpResponse, RequestLimits, secrets_of};
-use crate::retry_after::retry_after;
+use crate::retry_after::{DeferredDelays, retry_after};
 use crate::trust::TrustStore;
 
 /// Maximum redirects of one request.
@@ -33,6 +33,8 @@ const REDIRECTS_MAX: u32 = 10;
 const IDLE_CONNECTIONS: usize = 32;
 /// How long an idle connection is kept. Azure's front ends close theirs after two to four minutes.
 const IDLE_CONNECTION_TIMEOUT: Duration = Duration::from_secs(90);
+/// The budget of a client that can leave longer waits to its caller.
+const DEFERRING_BUDGET: Duration = Duration::from_secs(5);
 /// The shortest wait for `Retry-After`, so that a delay of zero cannot cause a busy loop.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 
@@ -56,6 +58,8 @@ pub struct HttpOptions {
     /// How long one request waits in total for 429 and 503 responses with `Retry-After`. Default
     /// zero, which returns them to the caller.
     pub retry_after_budget: Duration,
+    /// Limits that budget to a few seconds, and receives the delays beyond it. Default none.
+    pub deferred_delays: Option<DeferredDelays>,
     /// The addresses that requests may reach, for URLs that a team chooses. Default: all.
     pub egress: Option<EgressPolicy>,
 }
@@ -71,6 +75,7 @@ impl Default for HttpOptions {
             total_timeout: None,
             follow_redirects: false,
             retry_after_budget: Duration::ZERO,
+            deferred_delays: None,
             egress: None,
         }
     }
@@ -138,6 +143,9 @@ impl HttpClient {
             started: SystemClock.monotonic(),
         };
         let mut budget = self.options.retry_after_budget;
+        if self.options.deferred_delays.is_some() {
+            budget = budget.min(DEFERRING_BUDGET);
+        }
         loop {
             let response = self.follow_redirects(request, limits).await?;
             let is_throttled = matches!(response.status.as_u16(), 429 | 503);
@@ -151,6 +159,9 @@ impl HttpClient {
                 || self.is_over_budget.load(Ordering::Relaxed)
             {
                 self.is_over_budget.store(true, Ordering::Relaxed);
+                if let Some(deferred) = &self.options.deferred_delays {
+                    deferred.record(delay);
+                }
                 return Ok(response);
             }
             drop(response);

@@ -42,5 +42,5 @@ pub use probe::{InstanceProbe, ProbeFailure, ProbeOptions, ProbeResponse, STATUS
 pub use proxy::{InvalidProxy, PROXY_VARIABLES, ProxyServer, ProxySettings};
 pub use request::HttpRequest;
 pub use response::HttpResponse;
-pub use retry_after::retry_after;
+pub use retry_after::{DeferredDelays, retry_after};
 pub use trust::{TrustStore, TrustStoreError};

@@ -1,10 +1,29 @@
 //! The `Retry-After` header.
 
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use http::header::{DATE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName};
 use oast_daemon::clock::{Clock as _, SystemClock};
+
+/// The delays that clients have left to their caller, who can wait more cheaply. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct DeferredDelays(Arc<Mutex<Option<Duration>>>);
+
+impl DeferredDelays {
+    /// Notes a delay that a server has requested.
+    pub fn record(&self, delay: Duration) {
+        let mut longest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        *longest = (*longest).max(Some(delay));
+    }
+
+    /// The longest one.
+    #[must_use]
+    pub fn longest(&self) -> Option<Duration> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 /// The delay that a response requests, given in seconds or as a date.
 ///

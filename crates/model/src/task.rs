@@ -8,6 +8,7 @@ mod kind;
 mod origin;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -192,6 +193,9 @@ pub struct AttemptRecord {
     pub ended: Option<(Timestamp, EndReason)>,
     /// The attempt ended with an infrastructure error.
     pub errored: bool,
+    /// The delay that an outside service requested of it. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_after: Option<Duration>,
 }
 
 /// A bake's step, as the ledger records it.
@@ -363,6 +367,9 @@ pub struct TaskAssignment {
     /// warnings. A source task has no image yet, and is strict from cluster version 4.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_strict: bool,
+    /// The worker reports a rate limit instead of waiting it out, which would hold its slot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub defers_delays: bool,
     /// For each of the work's secrets, a text that changes whenever its value is set.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secret_versions: BTreeMap<SecretName, String>,
@@ -509,6 +516,9 @@ pub enum AttemptOutcome {
         /// [`crate::feature::Feature::RetryBackoff`].
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_outage: bool,
+        /// The delay that this service has requested.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        retry_after: Option<Duration>,
     },
     /// There is nothing to do.
     Skipped {
@@ -535,6 +545,7 @@ impl AttemptOutcome {
             reason,
             is_permanent: false,
             is_outage: false,
+            retry_after: None,
         }
     }
 
@@ -544,6 +555,7 @@ impl AttemptOutcome {
             reason,
             is_permanent: false,
             is_outage: true,
+            retry_after: None,
         }
     }
 }

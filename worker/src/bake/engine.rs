@@ -195,6 +195,7 @@ impl DiskEngine {
             fetch: fetch::FetchOptions {
                 proxy: self.config.http_proxy.clone(),
                 cache_bytes_max: self.config.package_cache.bytes(),
+                deferred_delays: bake.attempt.deferred_delays.clone(),
                 ..fetch::FetchOptions::default()
             },
             index_max_age: INDEX_MAX_AGE,

@@ -469,14 +469,14 @@ impl CommitFetch<'_> {
             0,
             format!("fetching commit {short} ({}) from {url}", self.branch),
         );
-        let exact = self.fetch(&["--depth=1"], commit).await;
+        let exact = self.fetch_or_defer(&["--depth=1"], &[commit]).await;
         if exact.is_ok() && self.has(commit).await {
             return Ok(());
         }
         // Some servers serve only branch heads, so fall back to fetching the whole branch.
         let whole = match (exact, self.full_ref) {
             (Err(error), _) if !error.may_be_refused_commit() => Err(error),
-            (_, Some(full_ref)) => self.fetch(&[], full_ref).await,
+            (_, Some(full_ref)) => self.fetch_or_defer(&[], &[full_ref]).await,
             (_, None) => {
                 return Err(AttemptError::failed(format!(
                     "{url} does not serve commit {commit}; push it, and configure the server to \
@@ -494,20 +494,32 @@ impl CommitFetch<'_> {
         }
     }
 
-    /// Fetches a commit or branch, and waits out a rate limit.
-    async fn fetch(&self, options: &[&str], what: &str) -> Result<Vec<u8>, ProcessError> {
-        match self.git.hosted_upstream(self.url) {
-            Some((name, members)) => self.receive(members, name, what).await,
-            None => self.fetch_together(options, &[what]).await,
-        }
-    }
-
-    /// Fetches several in one connection, from a remote that git itself can reach.
-    async fn fetch_together(
+    /// Fetches what the task cannot do without, and leaves a rate limit to the leader if that waits.
+    async fn fetch_or_defer(
         &self,
         options: &[&str],
         what: &[&str],
     ) -> Result<Vec<u8>, ProcessError> {
+        let is_hosted = self.git.hosted_upstream(self.url).is_some();
+        let Some(deferred) = self.attempt.deferred_delays.as_ref().filter(|_| !is_hosted) else {
+            return self.fetch(options, what).await;
+        };
+        let fetched = self.fetch_once(options, what).await;
+        if fetched.as_ref().is_err_and(ProcessError::is_rate_limit) {
+            deferred.record(RATE_LIMIT_PAUSES[0]);
+        }
+        fetched
+    }
+
+    /// Fetches commits or branches, in one connection if git itself can reach the remote. It waits out a
+    /// rate limit.
+    async fn fetch(&self, options: &[&str], what: &[&str]) -> Result<Vec<u8>, ProcessError> {
+        if let Some((name, members)) = self.git.hosted_upstream(self.url) {
+            for commit in what {
+                self.receive(members, name, commit).await?;
+            }
+            return Ok(Vec::new());
+        }
         for pause in RATE_LIMIT_PAUSES {
             match self.fetch_once(options, what).await {
                 Err(error) if error.is_rate_limit() => {}
@@ -648,7 +660,7 @@ impl CommitFetch<'_> {
     async fn changed(&self, before: &str, commit: &str) -> Option<Vec<String>> {
         if !self.has(before).await {
             // A force push may have made it unreachable; then every path counts as changed.
-            let _ = self.fetch(&["--depth=1"], before).await;
+            let _ = self.fetch(&["--depth=1"], &[before]).await;
         }
         let mut process = self.local();
         process.args([

@@ -157,6 +157,7 @@ impl Farm {
             run: Some(RunId(Seq::from_u64(1))),
             team: "demo".parse().expect("a name"),
             cache_owner: None,
+            defers_delays: false,
             lineage: None,
             former_teams: Vec::new(),
             work,

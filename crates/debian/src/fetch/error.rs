@@ -97,6 +97,22 @@ mod tests {
     use crate::fetch::{CachingFetcher, FetchOptions};
 
     #[test]
+    fn a_long_delay_is_left_to_the_caller_without_another_request() {
+        let server = ScriptedServer::start(&[("429 Slow\r\nRetry-After: 20", ""), ("200 OK", "a")]);
+        let directory = tempfile::tempdir().unwrap();
+        let path = camino::Utf8Path::from_path(directory.path()).unwrap();
+        let delays = oast_http::DeferredDelays::default();
+        let options = FetchOptions {
+            deferred_delays: Some(delays.clone()),
+            ..FetchOptions::default()
+        };
+        let fetcher = CachingFetcher::new(path, options, CancellationToken::new()).unwrap();
+        let error = fetcher.fetch_small(&server.url("/a"), 9, None).unwrap_err();
+        assert!(error.is_transient(), "{error}");
+        assert_eq!(delays.longest().map(|delay| delay.as_secs()), Some(20));
+    }
+
+    #[test]
     fn a_refusal_after_a_delay_quotes_the_server_but_not_the_password() {
         let server = ScriptedServer::start(&[
             ("429 Slow\r\nRetry-After: 1", ""),

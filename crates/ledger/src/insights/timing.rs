@@ -263,6 +263,7 @@ pub(super) mod tests {
                 granted_at: Timestamp(granted),
                 ended: None,
                 errored: false,
+                retry_after: None,
             }],
             steps: Vec::new(),
             reason: None,

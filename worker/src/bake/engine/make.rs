@@ -369,7 +369,11 @@ impl SandboxBackend<'_> {
             &engine.tasks,
             &engine.download_folder,
             engine.config.package_cache.bytes(),
-            download::DownloadRequest { url, digits },
+            download::DownloadRequest {
+                url,
+                digits,
+                deferred_delays: self.attempt.deferred_delays.clone(),
+            },
         );
         transfer.await.map_err(|err| match err.is_outage() {
             true => AttemptError::unavailable(format!("{label}: {}", error_chain(&err))),

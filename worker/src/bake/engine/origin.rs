@@ -80,6 +80,7 @@ impl DiskEngine {
             &self.tasks,
             &self.download_folder,
             list,
+            attempt.deferred_delays.clone(),
         )
         .await;
         let text = text.map_err(|err| {

@@ -436,6 +436,7 @@ impl Place {
             is_strict: true,
             secret_versions: BTreeMap::new(),
             cache_owner: None,
+            defers_delays: false,
             lineage: None,
             former_teams: Vec::new(),
             team: "shop".parse().unwrap(),

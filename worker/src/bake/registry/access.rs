@@ -132,6 +132,7 @@ impl RegistryAccess<'_> {
             connect_timeout: CONNECT_TIMEOUT,
             follow_redirects: true,
             retry_after_budget: RATE_LIMIT_WAIT,
+            deferred_delays: self.attempt.deferred_delays.clone(),
             ..HttpOptions::default()
         };
         // Blocking work notices when this future is dropped.

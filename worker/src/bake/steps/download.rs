@@ -7,6 +7,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use oast_daemon::secret::redact_urls;
 use oast_daemon::task::{JobLost, TaskRegistry};
 use oast_debian::fetch::{CachingFetcher, ConditionalResponse, FetchError, FetchOptions};
+use oast_http::DeferredDelays;
 use oast_sandbox::proxy::{EgressHandle, EgressProxy};
 use tokio_util::sync::CancellationToken;
 
@@ -22,6 +23,8 @@ pub struct DownloadRequest<'a> {
     pub url: &'a str,
     /// Lower-case hexadecimal digits of its SHA-256 or SHA-512.
     pub digits: &'a str,
+    /// Receives the delay of a rate limit, which is otherwise waited out.
+    pub deferred_delays: Option<DeferredDelays>,
 }
 
 /// Why a download failed.
@@ -92,7 +95,12 @@ pub async fn fetch_cached(
     let (url, digits) = (request.url.to_owned(), request.digits.to_owned());
     let fetching =
         move |fetcher: &CachingFetcher| fetcher.fetch_by_digest(&url, &digits, BYTES_MAX);
-    fetch_filtered(proxy, tasks, folder, cache_bytes_max, request.url, fetching).await
+    let options = FetchOptions {
+        cache_bytes_max,
+        deferred_delays: request.deferred_delays,
+        ..FetchOptions::default()
+    };
+    fetch_filtered(proxy, tasks, folder, options, request.url, fetching).await
 }
 
 /// Fetches a short text.
@@ -104,6 +112,7 @@ pub async fn get_text(
     tasks: &TaskRegistry,
     folder: &Utf8Path,
     url: &str,
+    deferred_delays: Option<DeferredDelays>,
 ) -> Result<String, DownloadError> {
     let of = url.to_owned();
     let fetching =
@@ -113,7 +122,12 @@ pub async fn get_text(
             }
             ConditionalResponse::NotModified => Ok(String::new()),
         };
-    fetch_filtered(proxy, tasks, folder, u64::MAX, url, fetching).await
+    let options = FetchOptions {
+        cache_bytes_max: u64::MAX,
+        deferred_delays,
+        ..FetchOptions::default()
+    };
+    fetch_filtered(proxy, tasks, folder, options, url, fetching).await
 }
 
 /// Fetches through the filter.
@@ -121,18 +135,14 @@ async fn fetch_filtered<T: Send + 'static>(
     proxy: &EgressProxy,
     tasks: &TaskRegistry,
     folder: &Utf8Path,
-    cache_bytes_max: u64,
+    mut options: FetchOptions,
     url: &str,
     fetch: impl FnOnce(&CachingFetcher) -> Result<T, FetchError> + Send + 'static,
 ) -> Result<T, DownloadError> {
     let listener = std::net::TcpListener::bind(("127.0.0.1", 0)).map_err(DownloadError::Proxy)?;
     let address = listener.local_addr().map_err(DownloadError::Proxy)?;
     let egress = proxy.serve(listener).map_err(DownloadError::Proxy)?;
-    let options = FetchOptions {
-        proxy: Some(format!("http://{address}")),
-        cache_bytes_max,
-        ..FetchOptions::default()
-    };
+    options.proxy = Some(format!("http://{address}"));
     // Blocking work notices when this future is dropped.
     let cancel = CancellationToken::new();
     let _guard = cancel.clone().drop_guard();

@@ -168,9 +168,9 @@ impl CommitFetch<'_> {
         let mut options = vec![depth.as_str()];
         // Git cannot name a remote after a path, as a filter requires.
         options.extend((!self.url.starts_with('/')).then_some("--filter=tree:0"));
-        let fetched = match (self.fetch(&options, commit).await, self.full_ref) {
+        let fetched = match (self.fetch(&options, &[commit]).await, self.full_ref) {
             (Err(error), Some(name)) if error.may_be_refused_commit() => {
-                self.fetch(&options, name).await
+                self.fetch(&options, &[name]).await
             }
             (result, _) => result,
         };

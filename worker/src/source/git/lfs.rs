@@ -132,10 +132,11 @@ impl CommitFetch<'_> {
         let cancel = CancellationToken::new();
         let _guard = cancel.clone().drop_guard();
         let full_ref = self.full_ref.map(str::to_owned);
+        let deferred = self.attempt.deferred_delays.clone();
         let fetching = move || {
             let troubles = match server {
                 LfsServer::Folder(from) => cache.copy(&from, &missing),
-                LfsServer::Http(server) => match LfsClient::new(&server, cancel) {
+                LfsServer::Http(server) => match LfsClient::new(&server, deferred, cancel) {
                     Err(trouble) => missing
                         .iter()
                         .map(|p| (p.clone(), trouble.clone()))

@@ -119,10 +119,12 @@ impl CommitFetch<'_> {
     ) -> Result<MergeBase, ProcessError> {
         for depth in DEPTHS {
             if url == self.url {
-                self.fetch_together(&[depth], &[head, target]).await?;
+                self.fetch(&[depth], &[head, target]).await?;
             } else {
-                self.fetch(&[depth], head).await?;
-                CommitFetch { url, ..*self }.fetch(&[depth], target).await?;
+                self.fetch(&[depth], &[head]).await?;
+                CommitFetch { url, ..*self }
+                    .fetch(&[depth], &[target])
+                    .await?;
             }
             if let Some(start) = self.merge_base(target, head).await {
                 return Ok(MergeBase::Commit(start));

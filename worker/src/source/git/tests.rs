@@ -384,6 +384,26 @@ async fn only_the_first_pipeline_asks_the_remote_what_a_pull_request_changes() {
 }
 
 #[tokio::test]
+async fn a_rate_limit_of_the_remote_is_left_to_the_leader() {
+    let mut bench = Bench::new();
+    let delays = oast_http::DeferredDelays::default();
+    bench.attempt.deferred_delays = Some(delays.clone());
+    let server = oast_http::testing::ScriptedServer::start(&[("429 Too Many Requests", "")]);
+    let origin = RunOrigin::Git {
+        url: server.url("/shop.git"),
+        branch: "main".to_owned(),
+        commit: "a".repeat(40),
+        before: None,
+        credentials: None,
+        reference: Default::default(),
+    };
+    let access = RemoteAccess::default();
+    let fetched = bench.git.commit(&bench.attempt, &origin, &access).await;
+    assert!(matches!(fetched, Err(AttemptError::Unavailable { .. })));
+    assert_eq!(delays.longest(), Some(RATE_LIMIT_PAUSES[0]));
+}
+
+#[tokio::test]
 async fn only_the_first_pipeline_asks_the_remote_for_a_commits_history() {
     let bench = Bench::new();
     let (first, commit) = (bench.fetch("one").await, bench.fetch("two").await);

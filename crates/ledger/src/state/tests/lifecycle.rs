@@ -188,6 +188,7 @@ fn a_permanent_error_ends_the_run_at_once_from_cluster_version_5() {
             reason: "no mirror".into(),
             is_permanent: true,
             is_outage: false,
+            retry_after: None,
         };
         world
             .worker(token, TaskReport::Finished(outcome))

@@ -42,6 +42,7 @@ impl Ledger {
             run,
             team: task.team.clone(),
             is_strict: run.is_some_and(|run| self.is_strict(run)),
+            defers_delays: self.waits_out_outages(task),
             secret_versions: self.secret_versions(&task.team, &work),
             cache_owner: Some(self.owner_in_task(task)).filter(|owner| owner != task.team.as_str()),
             former_teams: self.former_names_of(&task.team),

@@ -101,6 +101,7 @@ pub(crate) fn grant(
         granted_at: cx.now,
         ended: None,
         errored: false,
+        retry_after: None,
     });
     let owner = task.owner.clone();
     ledger.leases.insert(
@@ -419,11 +420,10 @@ fn finish_attempt(
             reason,
             is_permanent,
             is_outage,
+            retry_after,
         } => {
             let task = ledger.tasks.get(&id).expect("a live lease has a task");
-            let waits = is_outage
-                && ledger.has(Feature::RetryBackoff)
-                && ledger.outage_budget(task).is_some();
+            let waits = is_outage && ledger.waits_out_outages(task);
             let reason = EndReason::from(match waits {
                 true => ReasonCode::ServiceUnavailable { message: reason },
                 false => ReasonCode::WorkErrored { message: reason },
@@ -432,6 +432,7 @@ fn finish_attempt(
             let task = ledger.tasks.get_mut(&id).expect("a live lease has a task");
             if let Some(attempt) = task.attempts.last_mut() {
                 attempt.errored = true;
+                attempt.retry_after = retry_after.filter(|_| waits);
             }
             match is_permanent && ledger.has(Feature::PermanentErrors) {
                 true => give_up(ledger, cx, id, EndStatus::Errored, reason, Vec::new()),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use oast_model::feature::Feature;
 use oast_model::reason::{EndReason, ReasonCode};
 use oast_model::task::{
     ATTEMPTS_MAX, AttemptRecord, ERRORED_ATTEMPTS_MAX, RunOrigin, Task, TaskOwner,
@@ -24,6 +25,8 @@ const DURING_OUTAGES: RetrySchedule = RetrySchedule {
 const OUTAGE_BUDGET: Duration = Duration::from_secs(60 * 60);
 /// The same for an upload. Its user waits for the result, and can submit it again.
 const UPLOAD_OUTAGE_BUDGET: Duration = Duration::from_secs(30);
+/// The longest delay that a service can request. Even an upload waits until its delays add up to this.
+const RATE_LIMIT_BUDGET: Duration = Duration::from_secs(5 * 60);
 
 /// When an attempt found an outside service unavailable.
 fn outage_at(attempt: &AttemptRecord) -> Option<Timestamp> {
@@ -33,9 +36,20 @@ fn outage_at(attempt: &AttemptRecord) -> Option<Timestamp> {
     }
 }
 
+fn requested_delay(attempt: &AttemptRecord) -> Option<Duration> {
+    attempt
+        .retry_after
+        .filter(|delay| *delay <= RATE_LIMIT_BUDGET)
+}
+
 impl Ledger {
+    /// Whether an unavailable outside service makes the task wait, rather than counting as an error.
+    pub(super) fn waits_out_outages(&self, task: &Task) -> bool {
+        self.has(Feature::RetryBackoff) && self.outage_budget(task).is_some()
+    }
+
     /// How long a task waits for an outside service; `None` if an outage is like any other error.
-    pub(super) fn outage_budget(&self, task: &Task) -> Option<Duration> {
+    fn outage_budget(&self, task: &Task) -> Option<Duration> {
         let TaskOwner::Run(run) = task.owner else {
             return None;
         };
@@ -55,7 +69,12 @@ impl Ledger {
         let outages: Vec<Timestamp> = task.attempts.iter().filter_map(outage_at).collect();
         if let Some(began_at) = outages.first().filter(|_| outage_at(last).is_some()) {
             let pause = DURING_OUTAGES.pause_after(count(outages.len()));
-            return (now.since(*began_at) < self.outage_budget(task)?).then_some(pause);
+            let is_in_time = now.since(*began_at) < self.outage_budget(task)?;
+            let Some(delay) = requested_delay(last) else {
+                return is_in_time.then_some(pause);
+            };
+            let total: Duration = task.attempts.iter().filter_map(requested_delay).sum();
+            return (is_in_time || total <= RATE_LIMIT_BUDGET).then_some(pause.max(delay));
         }
         let errored = task.attempts.iter().filter(|attempt| attempt.errored);
         let errors = errored.count() - outages.len();

@@ -86,6 +86,7 @@ pub(super) struct LfsClient<'a> {
 impl LfsClient<'_> {
     pub(super) fn new(
         server: &HttpServer,
+        deferred_delays: Option<oast_http::DeferredDelays>,
         cancel: CancellationToken,
     ) -> Result<LfsClient<'_>, ObjectFailure> {
         let authorities = ["GIT_SSL_CAINFO", "SSL_CERT_FILE"]
@@ -96,6 +97,7 @@ impl LfsClient<'_> {
             idle_timeout: Some(READ_TIMEOUT),
             follow_redirects: true,
             retry_after_budget: RETRY_AFTER_BUDGET,
+            deferred_delays,
             ..HttpOptions::default()
         };
         if let Some((filter, _)) = &server.egress {
@@ -336,7 +338,7 @@ mod tests {
     fn request_batch(responses: &[(&str, &str)]) -> Result<BatchResponse, ObjectFailure> {
         let url = ScriptedServer::start(responses).url("/lfs");
         let server = HttpServer::own(url.parse().unwrap(), None);
-        LfsClient::new(&server, CancellationToken::new())?
+        LfsClient::new(&server, None, CancellationToken::new())?
             .request_batch(Some("refs/heads/main"), &[])
     }
 
@@ -376,7 +378,7 @@ mod tests {
             path: folder.path().to_str().unwrap().into(),
             wanted: std::sync::Arc::new([pointer].into()),
         };
-        let client = LfsClient::new(&server, CancellationToken::new()).unwrap();
+        let client = LfsClient::new(&server, None, CancellationToken::new()).unwrap();
         assert!(client.fetch(&cache, None, &cache.missing()).is_empty());
         assert_eq!(cache.missing(), []);
     }

@@ -133,3 +133,25 @@ fn an_outage_ends_a_push_after_an_hour_and_an_upload_after_half_a_minute() {
     fail_for(&mut world, Duration::from_secs(5), |_| outage());
     assert!(world.ledger.runs().is_empty());
 }
+
+#[test]
+fn a_requested_delay_is_waited_out_without_a_slot_even_by_an_upload() {
+    let limited = |seconds: u64| AttemptOutcome::Errored {
+        reason: "429 Too Many Requests".into(),
+        is_permanent: false,
+        is_outage: true,
+        retry_after: Some(Duration::from_secs(seconds)),
+    };
+    let mut world = running(1);
+    act(&mut world, "ann", Command::SubmitRun(submission(b"files"))).expect("accepted");
+    let attempts = fail_for(&mut world, Duration::from_secs(290), |_| limited(100));
+    assert_eq!((attempts, world.ledger.runs().len()), (3, 1));
+    assert!(world.ledger.leases().is_empty());
+    fail_for(&mut world, Duration::from_secs(20), |_| limited(100));
+    assert!(world.ledger.runs().is_empty());
+
+    // A delay of hours is an ordinary outage.
+    act(&mut world, "ann", Command::SubmitRun(submission(b"other"))).expect("accepted");
+    fail_for(&mut world, Duration::from_secs(35), |_| limited(21_600));
+    assert!(world.ledger.runs().is_empty());
+}
