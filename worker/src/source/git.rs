@@ -243,8 +243,11 @@ impl GitFetcher {
         attempt: &TaskAttempt,
         order: &CommitOrder<'_>,
     ) -> Result<StoredCommit, AttemptError> {
-        let remote = self.open(path, attempt, order).await?;
+        let remote = self.open(path.clone(), attempt, order).await?;
         let (fetch, commit) = (remote.fetch(self, attempt, order), order.commit);
+        if let Some(target) = order.target {
+            fetch.fetch_with_target(&path, commit, target).await?;
+        }
         fetch.ensure_commit(commit).await?;
         // Before the previous commit is fetched, so that the server sends only its differences.
         if let Err(error) = fetch.keep(commit).await {

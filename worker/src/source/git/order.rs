@@ -22,6 +22,8 @@ pub(super) struct CommitOrder<'a> {
     pub full_ref: Option<String>,
     /// The commit to compare it with.
     pub before: Option<&'a str>,
+    /// The head of a pull request's target branch, if the same remote has it.
+    pub target: Option<&'a str>,
     pub credentials: Option<&'a SecretRef>,
     pub access: &'a RemoteAccess,
     pub is_submodule: bool,
@@ -58,6 +60,7 @@ impl<'a> CommitOrder<'a> {
             label: branch,
             full_ref: origin.full_ref(),
             before: before.filter(|_| origin.pull_request().is_none()),
+            target: before.filter(|_| origin.pull_request().is_some()),
             credentials: credentials.as_ref(),
             access,
             is_submodule: false,
@@ -78,6 +81,7 @@ impl<'a> CommitOrder<'a> {
                 address::resolve_remote(&self.remote, url, &self.access.hosted, has_credentials);
             self.remote =
                 remote.map_err(|why| AttemptError::failed(format!("the fork's URL {why}")))?;
+            self.target = None;
             self.credentials = self.credentials.filter(|_| !self.remote.is_foreign);
         }
         Ok(self)

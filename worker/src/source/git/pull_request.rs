@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 
+use camino::Utf8Path;
 use oast_daemon::task::run_holding;
 use oast_model::resource::RemoteAccess;
 use oast_model::task::RunOrigin;
 
 use super::process::ProcessError;
 use super::{CommitFetch, CommitOrder, GitFetcher, LISTING_MAX, LOCAL_TIMEOUT, is_object_id};
-use crate::runner::TaskAttempt;
+use crate::runner::{AttemptError, TaskAttempt};
 
 /// The commits of each side that are fetched in search of the one where they part.
 const DEPTHS: [&str; 2] = ["--depth=32", "--depth=512"];
@@ -41,6 +42,10 @@ impl MergeBases {
         searches.push_front((key, base));
         searches.truncate(SEARCHES_MAX);
     }
+}
+
+fn search_key(cache: &Utf8Path, target: &str, head: &str) -> String {
+    format!("{cache} {target} {head}")
 }
 
 impl GitFetcher {
@@ -87,7 +92,7 @@ impl GitFetcher {
             .at_head_remote(origin)
             .ok()?;
         let path = self.cache_path(attempt, &order);
-        let key = format!("{path} {target} {}", order.commit);
+        let key = search_key(&path, target, order.commit);
         let turn = self.turns.take(path.clone()).await;
         let compare = async {
             let remote = self.open(path, attempt, &order).await.ok()?;
@@ -110,6 +115,33 @@ impl GitFetcher {
 }
 
 impl CommitFetch<'_> {
+    /// Fetches a pull request together with what path filters need, so that they cost no second fetch.
+    /// If the server refuses that, the caller fetches the head alone.
+    pub(super) async fn fetch_with_target(
+        &self,
+        cache: &Utf8Path,
+        head: &str,
+        target: &str,
+    ) -> Result<(), AttemptError> {
+        if self.has(head).await {
+            return Ok(());
+        }
+        let (url, branch) = (self.shown_url(), self.branch);
+        let text = format!("fetching {branch} and its target branch from {url}");
+        self.attempt.log.engine(0, text);
+        match self.fetch_or_defer(&[DEPTHS[0]], &[head, target]).await {
+            Ok(_) => {
+                if let Some(start) = self.merge_base(target, head).await {
+                    let key = search_key(cache, target, head);
+                    self.git.merge_bases.insert(key, MergeBase::Commit(start));
+                }
+                Ok(())
+            }
+            Err(error) if error.is_rate_limit() => Err(self.classify_fetch_error(&error)),
+            Err(_) => Ok(()),
+        }
+    }
+
     /// `url` is the remote of `target`, which a fork's may differ from.
     async fn find_merge_base(
         &self,

@@ -151,6 +151,7 @@ impl GitFetcher {
             label: &module.path,
             full_ref: None,
             before: None,
+            target: None,
             is_submodule: true,
             ..top.clone()
         };

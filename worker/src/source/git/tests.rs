@@ -341,14 +341,14 @@ async fn a_commit_whose_history_cannot_be_read_has_an_unknown_order() {
 }
 
 #[tokio::test]
-async fn only_the_first_pipeline_asks_the_remote_what_a_pull_request_changes() {
+async fn one_fetch_tells_all_pipelines_what_a_pull_request_changes() {
     let bench = Bench::new();
     let start = bench.fetch("one").await;
     let target = bench.fetch("two").await;
     bench.call(&["switch", "--quiet", "--create", "notes", &start]);
     std::fs::write(bench.remote().join("notes"), "text").unwrap();
     let head = bench.fetch("one").await;
-    let changed = async |target: &str| {
+    let origin_for = |target: &str| {
         let pull = PullRequestHead {
             number: 1,
             title: String::new(),
@@ -360,20 +360,24 @@ async fn only_the_first_pipeline_asks_the_remote_what_a_pull_request_changes() {
             fetch_url: None,
             link: String::new(),
         };
-        let origin = RunOrigin::Git {
+        RunOrigin::Git {
             url: bench.remote().into_string(),
             branch: "notes".to_owned(),
             commit: head.clone(),
             before: Some(target.to_owned()),
             credentials: None,
             reference: RunRef::PullRequest(Box::new(pull)),
-        };
-        let (git, access) = (&bench.git, RemoteAccess::default());
+        }
+    };
+    let (git, access) = (&bench.git, RemoteAccess::default());
+    let changed = async |target: &str| {
+        let origin = origin_for(target);
         git.commit(&bench.attempt, &origin, &access).await.unwrap();
         git.changed_by_pull_request(&bench.attempt, &origin, &access)
             .await
     };
-    assert_eq!(changed(&target).await.unwrap(), ["notes"]);
+    let origin = origin_for(&target);
+    git.commit(&bench.attempt, &origin, &access).await.unwrap();
     let away = bench.root.join("away");
     std::fs::rename(bench.remote(), &away).unwrap();
     assert_eq!(changed(&target).await.unwrap(), ["notes"]);
