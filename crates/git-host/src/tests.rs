@@ -381,3 +381,18 @@ async fn an_address_is_checked_after_it_is_resolved() {
     assert!(error.message.contains("use `localhost`"), "{error}");
     assert!(bench.host.requests().is_empty());
 }
+
+#[tokio::test]
+async fn gitea_is_asked_again_if_it_notices_the_first_push_between_two_requests() {
+    let bench = Bench::start(HostApi::Gitea);
+    bench.host.set_pull_requests(vec![pull(1)]);
+    // The listing still finds no commits, and the repository's description already does.
+    bench.host.fail_next(404, None);
+    let listed = bench.client().pull_requests().await.unwrap();
+    assert_eq!(listed.iter().map(|it| it.number).collect::<Vec<_>>(), [1]);
+
+    bench.host.deny(HostPermission::PullRequests);
+    let refused = bench.client().pull_requests().await.unwrap_err();
+    assert_eq!(refused.kind, HostFailure::Permission);
+    bench.assert_no_violations();
+}

@@ -19,7 +19,9 @@ pub(crate) async fn pull_requests(
             let call = HostCall::get(Repository, repository_path(client));
             match client.call(&call).await {
                 Ok(found) if found["empty"] == true => Ok(Vec::new()),
-                _ => Err(error),
+                // Gitea notices a first push late, which may have been between the two requests.
+                Ok(_) => github::pull_requests(client).await,
+                Err(_) => Err(error),
             }
         }
         listed => listed,
