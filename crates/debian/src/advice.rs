@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use super::BaseError;
 use super::archive::AptArchiveError;
 use super::fetch::FetchError;
+use super::lists::ListsError;
 use super::release::ReleaseError;
 use super::signature::SignatureError;
 use super::solve::SolveError;
@@ -26,14 +27,14 @@ pub struct SourceAdvice {
 }
 
 impl SourceAdvice {
-    /// The advice for a release file that cannot be downloaded.
+    /// The advice for a file that cannot be downloaded.
     pub fn unreachable() -> Self {
         Self::transient(format!(
             "check the network and `http_proxy`, or {NAME_MIRROR}"
         ))
     }
 
-    /// The advice for an error, if it concerns the choice or verification of sources.
+    /// The advice for an error, if it concerns the choice, verification or availability of sources.
     pub fn for_error(error: &BaseError) -> Option<Self> {
         match error {
             BaseError::Source(SourceError::NoKeyring { .. }) => {
@@ -43,14 +44,29 @@ impl SourceAdvice {
                 "make that file readable for the worker's user, or remove it",
             )),
             BaseError::Fetch(FetchError::Proxy(_)) => Some(Self::permanent("correct that setting")),
-            BaseError::Archive(error) => Self::for_archive(error),
+            BaseError::Fetch(error) => Self::for_listed_file(error),
+            BaseError::Archive(error) | BaseError::Lists(ListsError::Archive(error)) => {
+                Self::for_archive(error)
+            }
             _ => None,
+        }
+    }
+
+    /// The advice for an index or a package, whose release file may have come from the cache.
+    fn for_listed_file(error: &FetchError) -> Option<Self> {
+        match error {
+            // A mirror may be in the middle of an update, or answer with a maintenance page.
+            FetchError::Mismatch { .. } | FetchError::TooLong { .. } => {
+                Some(Self::transient(NAME_MIRROR))
+            }
+            _ => error.is_transient().then(Self::unreachable),
         }
     }
 
     fn for_archive(error: &AptArchiveError) -> Option<Self> {
         match error {
             AptArchiveError::Release(error) => Self::for_release(error),
+            AptArchiveError::Fetch(error) => Self::for_listed_file(error),
             AptArchiveError::Solve(SolveError::NoEssential) => Some(Self::permanent(NAME_MIRROR)),
             AptArchiveError::NoArchive {
                 failures,

@@ -25,6 +25,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use oast_daemon::testing::ScenarioRunner;
+use oast_debian::advice::SourceAdvice;
 use oast_debian::archive::AptArchiveError;
 use oast_debian::fetch::FetchError;
 use oast_debian::release::ReleaseError;
@@ -65,6 +66,7 @@ const TESTS: &[(&str, Test)] = tests![
     an_interrupted_fetch_is_continued,
     a_damaged_package_is_refused_and_not_kept,
     an_unreachable_mirror_is_named,
+    an_outage_after_the_release_file_is_transient,
     a_dependency_that_nothing_satisfies_is_named,
     a_package_that_leaves_its_root_is_refused,
     packages_that_ship_the_same_file_are_refused,
@@ -344,6 +346,33 @@ async fn an_unreachable_mirror_is_named(bench: &Bench) -> Result<()> {
         asked >= 2 && format!("{error:?}").contains("503"),
         "{asked}: {error:?}"
     );
+    Ok(())
+}
+
+async fn an_outage_after_the_release_file_is_transient(bench: &Bench) -> Result<()> {
+    let request = bench.request("ubuntu");
+    oast_debian::resolve_base(&request, &bench.context("paths")).await?;
+    let asked = bench.server.asked();
+    let index = asked.iter().find(|path| path.contains("/binary-"));
+    let paths = [index.context("no index was fetched")?, kernel_path()];
+    for (number, path) in paths.into_iter().enumerate() {
+        for (name, fault, is_transient) in [
+            ("busy", Fault::Status(503), true),
+            ("updating", Fault::Damage, true),
+            ("refused", Fault::Status(403), false),
+        ] {
+            bench.server.clear();
+            bench.server.fault(path, fault);
+            let context = bench.context(&format!("{name}-{number}"));
+            let unpacked = oast_debian::unpack_tools(&request, &context, &["libc6"]).await;
+            let error = unpacked.unwrap_err();
+            let advice = SourceAdvice::for_error(&error);
+            ensure!(
+                advice.is_some_and(|advice| advice.is_transient) == is_transient,
+                "{path}: {error:?}"
+            );
+        }
+    }
     Ok(())
 }
 
