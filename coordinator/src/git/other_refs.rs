@@ -104,8 +104,9 @@ impl OtherRefsScanner<'_> {
                             RefKind::PullRequests => "pull requests",
                         };
                         let is_own = self.kind.is_watched_by(self.repository);
+                        let why = why.trim_start_matches(&format!("cannot list {what}: "));
                         outcome.problem = is_own.then(|| ReasonCode::RefsUnreadable {
-                            message: format!("cannot list the {what}: {}", redact_urls(&why)),
+                            message: format!("cannot list the {what}: {}", redact_urls(why)),
                         });
                         break;
                     }

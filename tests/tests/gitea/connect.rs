@@ -61,6 +61,12 @@ async fn one_command_connects_gitea_and_its_forms_and_deletions_are_understood()
     let unusable = left.filter(|line| line.contains("no step"));
     ensure!(unusable.count() == 2, "{secrets}");
 
+    let closed = gitea.create_repository(&owner, "closed")?;
+    let setting = json!({ "has_pull_requests": false });
+    gitea.good(&owner, "PATCH", "/repos/acme/closed", &setting)?;
+    let refused = writer.run(&[&connect[..2], &[closed.as_str()][..], &connect[3..]].concat())?;
+    refused.failed(1, &["turned off"])?;
+
     // The next poll is minutes away, so only a webhook can start these runs.
     let second = copy.commit("second", &[])?;
     copy.git(&["push", "--quiet", &remote, "HEAD:main"])?;

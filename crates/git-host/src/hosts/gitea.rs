@@ -18,6 +18,12 @@ pub(crate) async fn pull_requests(
         Err(error) if error.kind == HostFailure::Permission => {
             let call = HostCall::get(Repository, repository_path(client));
             match client.call(&call).await {
+                Ok(found) if found["has_pull_requests"] == false || found["mirror"] == true => {
+                    Err(GitHostError::permission(
+                        "cannot list pull requests: they are turned off in this repository, or it \
+                         is a mirror; turn them on in Gitea, or connect without them",
+                    ))
+                }
                 Ok(found) if found["empty"] == true => Ok(Vec::new()),
                 // Gitea notices a first push late, which may have been between the two requests.
                 Ok(_) => github::pull_requests(client).await,
