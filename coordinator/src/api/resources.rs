@@ -611,9 +611,12 @@ fn first_rollout_note(view: &Ledger, desired_spec: &resource::FleetSpec) -> Opti
     let (name, image) = (&desired_spec.name, &desired_spec.channel.image);
     let fleet = view.fleets().get(name);
     let has_one = fleet.is_some_and(|fleet| fleet.target.is_some() || fleet.requested.is_some());
+    // After a restore, the instances may have a later version than the channel.
+    let is_kept = fleet.is_some_and(|fleet| fleet.restore.is_some())
+        || view.farm().unknown_fleets.contains_key(name);
     // Such a fleet gets its versions by promotion.
     let follows = (desired_spec.rollout.as_ref()).is_some_and(|policy| policy.after.is_some());
-    if has_one || follows {
+    if has_one || is_kept || follows {
         return None;
     }
     let record = view.images().get(image);

@@ -68,6 +68,17 @@ async fn a_taken_name_is_reported_and_freed(stage: &Stage) -> Result<()> {
     stage.cli.good(&free).map(drop)
 }
 
+/// The channel of a restored farm may be behind what a later fleet runs.
+fn suggests_no_older_version(stage: &Stage, file: &str) -> Result<()> {
+    let cli = stage.cli.clone().typed(file);
+    let checked = cli.run(&["apply", "-f", "-", "--dry-run"])?;
+    ensure!(
+        checked.code == 0 && !checked.said().contains("has no version yet"),
+        "{checked:?}"
+    );
+    Ok(())
+}
+
 async fn play(stage: &Stage) -> Result<()> {
     let (cli, address) = (&stage.cli, stage.farm.ports().at(11));
     stage.farm.apply(&fleet_file(FLEET, address)).await?;
@@ -145,6 +156,7 @@ async fn play(stage: &Stage) -> Result<()> {
     cli.good(&["operator", "reconcile", "--enforce", "--yes"])?;
     cli.run(&collect)?
         .failed(1, &["nothing is collected", LATER])?;
+    suggests_no_older_version(stage, &later)?;
     cli.good(&["resource", "release", "fleet", LATER, "--yes"])?;
     let findings = cli.run(&["doctor"])?.said();
     ensure!(
@@ -157,6 +169,7 @@ async fn play(stage: &Stage) -> Result<()> {
     stage.farm.apply(&later).await?;
     cli.good(&["operator", "reconcile", LATER, "--yes"])?;
     ensure!(stage.fleet(LATER).await?.restore == "kept");
+    suggests_no_older_version(stage, &later)?;
     cli.good(&["rollout", "start", LATER, &version, "--yes"])?;
     stage.all_run(LATER, &version).await?;
     people.nobody_failed("the return of the later fleet")?;

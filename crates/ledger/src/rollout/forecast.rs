@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use oast_model::fleet::{ObservedFleet, ReleaseRef};
+use oast_model::fleet::{InstanceView, ObservedFleet, ReleaseRef};
 use oast_model::gates::period_of;
 use oast_model::names::{FleetName, InstanceName};
 use oast_model::pipeline::RolloutGate;
@@ -54,6 +54,8 @@ pub struct RolloutPlan {
     pub fleet: FleetName,
     /// The fleet's current release.
     pub from: Option<ReleaseRef>,
+    /// Whether the instances may run something else than `from`, as after a restore.
+    pub is_start_unknown: bool,
     /// The target release.
     pub to: ReleaseRef,
     /// The fleet's number of instances.
@@ -124,9 +126,12 @@ pub fn forecast(
         haste: back,
         serves: fleet.good.is_some() || fleet.restore.is_some(),
     };
+    let has_version = |view: &InstanceView| view.version.is_some();
     let mut plan = RolloutPlan {
         fleet: fleet.spec.name.clone(),
         from: fleet.good_release(),
+        is_start_unknown: fleet.restore.is_some()
+            || (fleet.is_untouched() && observation.instances.iter().any(has_version)),
         to: to.clone(),
         total: fleet.total(),
         batches: Vec::new(),
@@ -243,6 +248,7 @@ fn waits_for(gate: &RolloutGate) -> Option<String> {
 impl fmt::Display for RolloutPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let from = match &self.from {
+            _ if self.is_start_unknown => "what runs".to_owned(),
             Some(from) => from.to_string(),
             None => "nothing".to_owned(),
         };

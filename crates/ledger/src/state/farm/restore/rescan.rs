@@ -2,6 +2,8 @@
 //! its first complete scan of the Repository is one, however long the Git host stays unavailable.
 
 use oast_model::ids::Seq;
+use oast_model::names::FleetName;
+use oast_model::reason::ReasonCode;
 use oast_model::task::{RunOrigin, RunRef};
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +44,18 @@ impl Ledger {
         record.is_some_and(|record| match record.restore_scan {
             Some(RestoreScan::Done(end)) => run.id.0 < end,
             _ => record.awaits_restore_scan(),
+        })
+    }
+
+    /// Why a run only publishes instead of failing, if it names a fleet that the lost farm may have had.
+    /// A failure would turn a commit red that this fleet still serves.
+    pub(crate) fn kept_from_lost_fleet(&self, run: &Run, fleet: &FleetName) -> Option<ReasonCode> {
+        let may_be_lost = self.fleet_named_by(&run.team, fleet).is_none()
+            && (self.awaits_decision() || self.is_rediscovered(run));
+        may_be_lost.then(|| {
+            ReasonCode::rejected(format!(
+                "fleet `{fleet}` is not in the restored state, so declare it after `oast operator reconcile`"
+            ))
         })
     }
 }

@@ -180,6 +180,16 @@ fn request_rollout(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, fleet: &Fl
     let spec = rollouts.find(|spec| spec.fleet == *fleet);
     let spec = spec.expect("the stage was planned for a rollout of the pipeline");
     let version = run.version().expect("a rollout follows the publish stage");
+    if let Some(cause) = ledger.kept_from_lost_fleet(run, fleet)
+        && run.stores_stages
+    {
+        let reason = ReasonCode::OnlyPublished {
+            version: version.clone(),
+            fleet: fleet.clone(),
+            cause: Box::new(cause.into()),
+        };
+        return end_rollout_stage(ledger, cx, id, fleet, Err(reason.into()));
+    }
     // A push that a later one has overtaken ends as superseded.
     let is_superseded = |record: &FleetRecord| {
         run.origin.tag().is_none() && rollout_start::is_overtaken(ledger, record, id)

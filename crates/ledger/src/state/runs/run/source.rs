@@ -145,6 +145,10 @@ pub(super) fn source_done(ledger: &mut Ledger, cx: &ApplyContext, id: RunId, sou
         steps.for_each(|step| step.always = false);
     }
     let mut problems = source_problems(ledger, &run.team, &pipeline);
+    problems.retain(|problem| {
+        !matches!(problem, ReasonCode::UnknownFleet { fleet }
+            if ledger.kept_from_lost_fleet(run, fleet).is_some())
+    });
     if ledger.has(Feature::RolloutPreconditions) {
         // A fleet has no metrics before its first version.
         let serves = |doubt: &RolloutConcern| {

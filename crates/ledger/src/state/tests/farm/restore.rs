@@ -3,6 +3,7 @@
 mod unknown;
 
 use oast_model::ids::EPOCH_ORIGIN;
+use oast_model::task::EndStatus;
 
 use crate::state::tests::rollouts::releases::rotate;
 use crate::state::tests::rollouts::script::*;
@@ -575,4 +576,50 @@ fn no_trigger_repeats_a_run_of_the_lost_farm() {
         deploy(&mut world, "c3");
         assert!(matches!(world.farm(fire()), CommandReply::Run(_)));
     }
+}
+
+/// The run of a push, once it has ended.
+fn run_of_push(world: &mut World, commit: &str) -> Run {
+    world.is_batching = true;
+    let id = world.push(commit);
+    world.settle();
+    world.is_batching = false;
+    runs::stages::run_in_history(&mut world.ledger, id)
+}
+
+#[test]
+fn a_head_that_names_a_later_fleet_is_published_and_does_not_fail() {
+    for is_found_in_the_hold in [false, true] {
+        let mut world = polled();
+        let backup = back_up(&mut world);
+        restore(&mut world, &backup);
+        let mut later = world.rollouts[0].clone();
+        later.fleet = name("later");
+        world.rollouts.insert(0, later);
+        if !is_found_in_the_hold {
+            decide(&mut world, None, false);
+        }
+        let run = run_of_push(&mut world, "c2");
+        let reason = run.reason.expect("it has ended").to_string();
+        assert_eq!(run.ending, Some(EndStatus::Succeeded), "{reason}");
+        let expected = "published, but not deployed: fleet `later` is not in the restored state";
+        assert!(reason.starts_with(expected), "{reason}");
+        assert_eq!(serving(&world), [1; 3]);
+
+        if is_found_in_the_hold {
+            decide(&mut world, None, false);
+        }
+        end_scan(&mut world);
+        let run = run_of_push(&mut world, "c3");
+        assert_eq!(run.ending, Some(EndStatus::Failed));
+    }
+}
+
+#[test]
+fn the_plan_for_a_kept_fleet_does_not_start_from_the_restored_release() {
+    let world = kept();
+    let to = SettingsRevision::NONE.of(&world.version(1));
+    let plan = crate::rollout::forecast(prod(&world), &world.seen, &to, false).expect("possible");
+    let text = plan.to_string();
+    assert!(text.starts_with("web-prod: what runs -> web:1,"), "{text}");
 }

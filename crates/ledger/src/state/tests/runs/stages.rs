@@ -79,6 +79,11 @@ pub(crate) fn ended_run(world: &World, id: RunId) -> Run {
     for (now, request) in &world.log {
         ledger.apply(*now, request.clone());
     }
+    run_in_history(&mut ledger, id)
+}
+
+/// The record of a run that has ended since the ledger was last drained.
+pub(crate) fn run_in_history(ledger: &mut Ledger, id: RunId) -> Run {
     let history = ledger.drain().history;
     let mut records = history.iter();
     let record = records.find(|record| record.kind == RUN && record.id == id.0);
