@@ -21,7 +21,8 @@ pub(crate) async fn pull_requests(
                 Ok(found) if found["has_pull_requests"] == false || found["mirror"] == true => {
                     Err(GitHostError::permission(
                         "cannot list pull requests: they are turned off in this repository, or it \
-                         is a mirror; turn them on in Gitea, or connect without them",
+                         is a mirror; turn them on in Gitea, or apply the Repository without \
+                         `pullRequests` (`oast resource show repository NAME` prints it)",
                     ))
                 }
                 Ok(found) if found["empty"] == true => Ok(Vec::new()),
