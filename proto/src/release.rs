@@ -11,9 +11,18 @@ pub fn release_name(version: &str, revision: u64) -> String {
 }
 
 impl v1::Rollout {
-    /// The release that the fleet had; empty before its first.
+    /// The release that the fleet had; empty before its first, or if it is unknown.
     pub fn old_release(&self) -> String {
         release_name(&self.from, self.from_revision)
+    }
+
+    /// The same for a sentence, which cannot leave it out.
+    pub fn describe_start(&self) -> String {
+        match (self.follows_restore, self.from.is_empty()) {
+            (true, _) => "what ran".to_owned(),
+            (false, true) => "nothing".to_owned(),
+            (false, false) => self.old_release(),
+        }
     }
 
     /// The release that the rollout brings.

@@ -143,7 +143,13 @@ async fn play(stage: &Stage) -> Result<()> {
     cli.run(&compare)?.failed(1, &["reports a restore there"])?;
 
     stage.change("wednesday", "Oast")?;
-    cli.good(&["run"])?;
+    let ran = cli.run(&["run"])?;
+    ensure!(
+        ran.code == 0 && ran.said().contains(": what ran -> web:"),
+        "{ran:?}"
+    );
+    cli.run(&["rollout", "diff", FLEET])?
+        .failed(1, &["a restored farm does not know"])?;
     let version = stage.fleet(FLEET).await?.good;
     ensure!(
         !["web:1", "web:2"].contains(&version.as_str()),

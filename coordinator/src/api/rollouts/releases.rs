@@ -153,6 +153,7 @@ pub(super) fn with_changes(
         fleet
             .good
             .as_ref()
+            .filter(|_| fleet.restore.is_none())
             .and_then(|good| view.describe_commits(good, &request.version)),
     );
     if let Ok(choice) = view.choose_settings(fleet, request) {

@@ -52,7 +52,7 @@ impl FleetsApi {
             remaining.and_then(|(fleet, observation)| remaining_work(fleet, &rollout, observation));
         let wait = fleet.and_then(|_| self.status_reader(&view).wait(&rollout));
         let new = visible_version(&view, caller, &rollout.to);
-        let old = rollout.from.as_ref();
+        let old = rollout.from.as_ref().filter(|_| !rollout.follows_restore);
         let old = old.and_then(|old| visible_version(&view, caller, old));
         let (earlier, later) = self.other_fleets(&view, caller, &rollout).await;
         let (mut built_by, mut commit) = (None, None);
@@ -178,6 +178,7 @@ fn review_notes(
         let commits = rollout
             .from
             .as_ref()
+            .filter(|_| !rollout.follows_restore)
             .and_then(|from| view.describe_commits(from, &rollout.to));
         let hooks = rollout
             .hooks

@@ -84,7 +84,7 @@ fn changes_section(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> Mar
             (None, Some(commit)) => {
                 (commits::commit_list(std::slice::from_ref(commit), 1, 1))
                 p.quiet {
-                    @if is_first { "This is the fleet's first version." }
+                    @if is_first && !rollout.follows_restore { "This is the fleet's first version." }
                     @else { "Earlier commits are not available." }
                 }
             }

@@ -238,9 +238,11 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 let id = resolve_rollout_id(&client, of, false).await?;
                 let rollout = fetch_rollout(&client, &id).await?;
                 if rollout.from.is_empty() {
-                    let message = format!(
-                        "rollout {id} deploys the fleet's first version, so there is nothing to compare"
-                    );
+                    let why = match rollout.follows_restore {
+                        true => "replaces what a restored farm does not know",
+                        false => "deploys the fleet's first version",
+                    };
+                    let message = format!("rollout {id} {why}, so there is nothing to compare");
                     let hint = format!("run `oast image show {}` to see its contents", rollout.to);
                     return Err(CliError::failed(message).hint(hint).into());
                 }
@@ -445,17 +447,12 @@ pub async fn abort_rollout(
             ))
             .into());
     }
-    let back = if before.from.is_empty() {
-        "nothing".to_owned()
-    } else {
-        before.old_release()
-    };
     rollback::warn_of_irreversible_hook(&get_fleet(&client, &before.fleet).await?, &before.from);
-    let question = format!(
-        "Abort rollout {id} and roll fleet {} back from {} to {back}?",
-        before.fleet,
-        before.new_release()
-    );
+    let (fleet, new, old) = (&before.fleet, before.new_release(), before.describe_start());
+    let question = match before.follows_restore {
+        true => format!("Abort rollout {id} and leave the instances of fleet {fleet} as they are?"),
+        false => format!("Abort rollout {id} and roll fleet {fleet} back from {new} to {old}?"),
+    };
     if !confirm_action(&question, yes)? {
         return Ok(DECLINED);
     }

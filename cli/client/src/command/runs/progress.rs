@@ -136,11 +136,7 @@ impl ProgressPrinter {
     pub fn rollout(&mut self, rollout: &v1::Rollout) {
         let id = &rollout.id;
         if !self.phases.contains_key(id) {
-            let from = if rollout.from.is_empty() {
-                "nothing".to_owned()
-            } else {
-                rollout.old_release()
-            };
+            let from = rollout.describe_start();
             print_note(format!(
                 "rollout {id} of {}: {from} -> {}",
                 rollout.fleet,

@@ -152,11 +152,7 @@ pub fn rollout_exit_code(rollout: Option<&v1::Rollout>) -> ProcessExit {
 }
 
 fn draw_grid(rollout: &v1::Rollout, track: &str, fleet: Option<&v1::Fleet>) -> String {
-    let (from, to) = (rollout.old_release(), rollout.new_release());
-    let from = match from.as_str() {
-        "" => "nothing",
-        from => from,
-    };
+    let (from, to) = (rollout.describe_start(), rollout.new_release());
     let mut text = format!(
         "{} {}: {from} -> {to}  {}  {}\n{track}\n",
         strip_control_sequences(&rollout.fleet),
