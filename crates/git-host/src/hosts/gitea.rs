@@ -22,7 +22,8 @@ pub(crate) async fn pull_requests(
                     Err(GitHostError::permission(
                         "cannot list pull requests: they are turned off in this repository, or it \
                          is a mirror; turn them on in Gitea, or apply the Repository without \
-                         `pullRequests` (`oast resource show repository NAME` prints it)",
+                         `pullRequests` (`oast resource show repository NAME` prints it) and leave \
+                         out --pull-requests",
                     ))
                 }
                 Ok(found) if found["empty"] == true => Ok(Vec::new()),
