@@ -79,6 +79,22 @@ fn suggests_no_older_version(stage: &Stage, file: &str) -> Result<()> {
     Ok(())
 }
 
+/// The restored state has web:1, which the kept fleet has left.
+fn names_no_restored_version(stage: &Stage) -> Result<()> {
+    let cli = &stage.cli;
+    cli.run(&["compare", FLEET, "web:1"])?
+        .failed(1, &["does not know what fleet"])?;
+    let found = cli.good(&["search", FLEET])?;
+    ensure!(
+        found.contains(FLEET) && !found.contains("runs web:1"),
+        "{found}"
+    );
+    let plan = cli.good(&["rollout", "plan", FLEET, "web:1", "-o", "json"])?;
+    let plan: serde_json::Value = serde_json::from_str(&plan)?;
+    ensure!(plan["from"] == "", "{plan}");
+    Ok(())
+}
+
 async fn play(stage: &Stage) -> Result<()> {
     let (cli, address) = (&stage.cli, stage.farm.ports().at(11));
     stage.farm.apply(&fleet_file(FLEET, address)).await?;
@@ -130,6 +146,7 @@ async fn play(stage: &Stage) -> Result<()> {
     ensure!(status.state == "kept", "{status:?}");
     cli.run(&["rollout", "retry", FLEET])?
         .failed(1, &["may not know the last rollout"])?;
+    names_no_restored_version(stage)?;
     ensure!(
         stage.farm.given(FLEET).await? == given,
         "an instance was changed"

@@ -221,6 +221,16 @@ fn resolve_release<'v>(
     }
     if !text.contains([':', '@']) {
         let fleet = find_fleet(view, &parse_required_field(field, text)?, caller)?;
+        if fleet.restore.is_some() {
+            let message = format!(
+                "the farm was restored, and does not know what fleet `{text}` runs: name a version from `oast fleet show {text}`"
+            );
+            return Err(status::with_reason(
+                Code::FailedPrecondition,
+                "WRONG_STATE",
+                message,
+            ));
+        }
         let version = fleet
             .good
             .as_ref()

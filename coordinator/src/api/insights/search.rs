@@ -337,6 +337,7 @@ fn add_name_hits(
         team: fleet.spec.team.to_string(),
         detail: fleet
             .good_release()
+            .filter(|_| fleet.restore.is_none())
             .map_or_else(String::new, |release| format!("runs {release}")),
         status: None,
     });
@@ -418,7 +419,9 @@ fn find_deployments(
     versions: &[&ImageVersion],
 ) -> Vec<v1::FleetDeployment> {
     let fleets = view.fleets().iter().map(|(_, fleet)| fleet);
-    let fleets = fleets.filter(|fleet| caller.can_view(&fleet.spec.team));
+    // A restored fleet may have left its stable version.
+    let fleets =
+        fleets.filter(|fleet| caller.can_view(&fleet.spec.team) && fleet.restore.is_none());
     let deployments = fleets.filter_map(|fleet| {
         let states = versions.iter();
         let states = states.filter_map(|version| DeploymentState::of(view, fleet, version));

@@ -333,10 +333,13 @@ fn start_blocker(
         return unready.to_string();
     }
     if fleet.barred.contains(version) && !again {
-        let by = before.map_or_else(|| "ROLLOUT".to_owned(), |before| before.to_string());
+        let command = match (fleet.restore, before) {
+            (Some(_), _) => format!("start {} {version} --again", fleet.spec.name),
+            (None, Some(before)) => format!("retry {before}"),
+            (None, None) => "retry ROLLOUT".to_owned(),
+        };
         return format!(
-            "{version} is blocked on this fleet: to try it again, run `oast rollout retry \
-             {by}`"
+            "{version} is blocked on this fleet: to try it again, run `oast rollout {command}`"
         );
     }
     // A rollback interrupts the active rollout.
@@ -365,15 +368,15 @@ pub(super) fn plan_to_proto(
     text.extend(warnings.iter().map(|line| format!("warning: {line}\n")));
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let millis = |time: std::time::Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let from = plan.from.filter(|_| !plan.is_start_unknown);
     v1::RolloutPlan {
         id: id.map(|id| id.to_string()).unwrap_or_default(),
         fleet: plan.fleet.to_string(),
-        from_revision: plan.from.as_ref().map_or(0, |from| from.revision.0),
+        from_revision: from.as_ref().map_or(0, |from| from.revision.0),
         to_revision: plan.to.revision.0,
         settings: Vec::new(),
         hooks: crate::api::convert::hooks_to_proto(&plan.hooks),
-        from: plan
-            .from
+        from: from
             .map(|from| from.version.to_string())
             .unwrap_or_default(),
         to: plan.to.version.to_string(),
