@@ -4,6 +4,8 @@ use std::fs;
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
+use oast_proto::v1::GetBoardRequest;
+use oast_tests::api::call;
 use oast_tests::farm::Plan;
 use oast_tests::need;
 use oast_tests::stage::{LONG, Stage};
@@ -80,7 +82,7 @@ fn suggests_no_older_version(stage: &Stage, file: &str) -> Result<()> {
 }
 
 /// The restored state has web:1, which the kept fleet has left.
-fn names_no_restored_version(stage: &Stage) -> Result<()> {
+async fn names_no_restored_version(stage: &Stage) -> Result<()> {
     let cli = &stage.cli;
     cli.run(&["compare", FLEET, "web:1"])?
         .failed(1, &["does not know what fleet"])?;
@@ -92,6 +94,12 @@ fn names_no_restored_version(stage: &Stage) -> Result<()> {
     let plan = cli.good(&["rollout", "plan", FLEET, "web:1", "-o", "json"])?;
     let plan: serde_json::Value = serde_json::from_str(&plan)?;
     ensure!(plan["from"] == "", "{plan}");
+    let mut fleets = stage.farm.api(stage.farm.leader().await?)?.fleets();
+    let board = fleets.get_board(call(GetBoardRequest::default())).await?;
+    let services = board.into_inner().services;
+    let mut cells = services.iter().flat_map(|service| &service.cells);
+    let cell = cells.find(|cell| cell.fleet == FLEET).context("no cell")?;
+    ensure!(cell.version.is_empty() && cell.commit.is_none(), "{cell:?}");
     Ok(())
 }
 
@@ -146,7 +154,7 @@ async fn play(stage: &Stage) -> Result<()> {
     ensure!(status.state == "kept", "{status:?}");
     cli.run(&["rollout", "retry", FLEET])?
         .failed(1, &["may not know the last rollout"])?;
-    names_no_restored_version(stage)?;
+    names_no_restored_version(stage).await?;
     ensure!(
         stage.farm.given(FLEET).await? == given,
         "an instance was changed"

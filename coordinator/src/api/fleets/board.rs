@@ -106,17 +106,17 @@ impl BoardReader<'_> {
     async fn cell(&self, fleets: &[&FleetRecord], place: BoardPlace) -> v1::BoardCell {
         let fleet = fleets[place.index];
         let previous = place.previous.map(|index| fleets[index]);
-        let stable = fleet.good.as_ref();
+        let stable = fleet.known_good();
         let target = fleet.target.as_ref().map(|target| &target.version);
         let incoming = target.filter(|target| fleet.active.is_some() && Some(*target) != stable);
         let since = stable.and_then(|version| fleet.running_since(version));
-        let ahead = previous.and_then(|previous| previous.good.as_ref());
+        let ahead = previous.and_then(FleetRecord::known_good);
         v1::BoardCell {
             fleet: fleet.spec.name.to_string(),
             turn: place.turn,
             previous_fleet: text_of(previous.map(|previous| &previous.spec.name)),
             version: text_of(stable),
-            revision: fleet.releases.good.0,
+            revision: stable.map_or(0, |_| fleet.releases.good.0),
             commit: self.commit(stable).await,
             since_ms: since.map_or(0, |since| since.as_millis()),
             distance: self.distance(stable, ahead).await,

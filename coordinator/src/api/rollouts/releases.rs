@@ -151,9 +151,7 @@ pub(super) fn with_changes(
 ) -> v1::RolloutPlan {
     let mut lines = Vec::from_iter(
         fleet
-            .good
-            .as_ref()
-            .filter(|_| fleet.restore.is_none())
+            .known_good()
             .and_then(|good| view.describe_commits(good, &request.version)),
     );
     if let Ok(choice) = view.choose_settings(fleet, request) {

@@ -122,12 +122,13 @@ fn running_versions(fleet: &v1::Fleet) -> BTreeSet<&str> {
     versions.filter(|version| !version.is_empty()).collect()
 }
 
-/// Whether instances have left the stable version, and no rollout is taking them anywhere.
+/// Whether instances have left the stable version, or may have after a restore, and no rollout is
+/// taking them anywhere.
 fn has_drifted(fleet: &v1::Fleet) -> bool {
     (fleet.active_rollout.is_empty() || fleet.target.is_empty())
         && running_versions(fleet)
             .iter()
-            .any(|version| *version != fleet.good)
+            .any(|version| *version != fleet.good || !fleet.restore.is_empty())
 }
 
 /// How far the fleet before a cell is ahead of it.
@@ -150,7 +151,8 @@ fn fleet_lead_label(cell: &v1::BoardCell, fleet: &v1::Fleet, previous: &v1::Flee
     html! {
         i aria-hidden="true" {}
         span.unseen { (previous.name) ": " }
-        @if previous.good.is_empty() { span.quiet { "not deployed" } }
+        @if !fleet.restore.is_empty() || !previous.restore.is_empty() { span.quiet { "unknown since the restore" } }
+        @else if previous.good.is_empty() { span.quiet { "not deployed" } }
         @else if cell.version.is_empty() { span.quiet { "first version" } }
         @else if previous.good == cell.version { span.quiet { (same) } }
         @else { a href=(words::compare_path(&cell.version, &previous.good)) { (text) } }
@@ -168,7 +170,8 @@ fn promote_button(
     };
     let own = cell.version.parse::<VersionRef>().ok();
     let is_newer = own.is_none_or(|own| own.image != version.image || own.number < version.number);
-    let is_idle = fleet.active_rollout.is_empty() && fleet.requested.is_empty();
+    let is_idle =
+        fleet.active_rollout.is_empty() && fleet.requested.is_empty() && fleet.restore.is_empty();
     if !is_newer || !is_idle || !visitor.may(AccessVerb::Rollout, &fleet.team) {
         return html! {};
     }
@@ -213,7 +216,8 @@ fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet, rollback: Option<&str>) -
                     }
                 }
             }
-            @if cell.version.is_empty() { p.quiet { "No stable release yet" } }
+            @if !fleet.restore.is_empty() { p.quiet { "The stable release is unknown since the restore" } }
+            @else if cell.version.is_empty() { p.quiet { "No stable release yet" } }
             @else {
                 p.meta {
                     (words::release_link(&cell.version, cell.revision))
@@ -321,6 +325,28 @@ mod tests {
             assert_eq!(text.contains("Instances run <a"), is_named, "{text}");
             let lead = fleet_lead_label(&cell, &fleet, &fleet).into_string();
             assert_eq!(lead.contains("in sync"), !is_named, "{lead}");
+        }
+    }
+
+    #[test]
+    fn a_restored_fleet_shows_only_what_its_instances_run() {
+        let kept = v1::Fleet {
+            restore: "kept".into(),
+            instances: vec![v1::Instance {
+                version: "web:1".into(),
+                ..v1::Instance::default()
+            }],
+            ..fleet("qa", "web:1")
+        };
+        let cell = v1::BoardCell::default();
+        let text = fleet_cell(&cell, &kept, None).into_string();
+        for part in ["Instances run <a", "unknown since the restore"] {
+            assert!(text.contains(part), "{part} in {text}");
+        }
+        let managed = fleet("prod", "web:2");
+        for (fleet, previous) in [(&kept, &managed), (&managed, &kept)] {
+            let lead = fleet_lead_label(&cell, fleet, previous).into_string();
+            assert!(lead.contains("unknown since the restore"), "{lead}");
         }
     }
 

@@ -28,8 +28,10 @@ type VersionsByName = BTreeMap<String, v1::ImageVersion>;
 pub struct FleetDeployment {
     fleet: String,
     status: String,
-    /// Empty if the fleet has no version.
+    /// Empty if the fleet has no version, or a restore leaves it unknown.
     version: String,
+    #[serde(skip)]
+    is_restored: bool,
     /// The number of instances that run it. Absent if the fleet is not observed.
     instances: Option<u32>,
     /// How many of those are out of rotation.
@@ -71,7 +73,7 @@ fn fleet_warnings(fleet: &v1::Fleet) -> Vec<String> {
         .collect()
 }
 
-/// The versions on a fleet's instances with their counts, or else its stable version.
+/// The versions on a fleet's instances with their counts, or else its stable version if known.
 fn running_versions(fleet: &v1::Fleet) -> BTreeMap<&str, Option<u32>> {
     let mut counts = BTreeMap::new();
     for instance in fleet.instances.iter().filter(|it| !it.version.is_empty()) {
@@ -79,7 +81,8 @@ fn running_versions(fleet: &v1::Fleet) -> BTreeMap<&str, Option<u32>> {
         *count = Some(count.unwrap_or(0) + u32::from(instance.state == "running"));
     }
     if counts.is_empty() {
-        counts.insert(fleet.good.as_str(), fleet.observed.then_some(0));
+        let stable = Some(fleet.good.as_str()).filter(|_| fleet.restore.is_empty());
+        counts.insert(stable.unwrap_or_default(), fleet.observed.then_some(0));
     }
     counts
 }
@@ -126,6 +129,7 @@ fn of_fleet(fleet: &v1::Fleet, versions: &VersionsByName) -> Vec<FleetDeployment
                 fleet: fleet.name.clone(),
                 status: state_or_phase(fleet.status.as_ref(), "").to_owned(),
                 version: name.to_owned(),
+                is_restored: !fleet.restore.is_empty(),
                 instances,
                 drained: fleet
                     .instances
@@ -222,7 +226,7 @@ fn describe_relation(deployment: &FleetDeployment) -> String {
     let commits = |number: u32| format_count(number as usize, "commit");
     let Some(CommitDistance { behind, ahead }) = deployment.distance else {
         return match (deployment.version.as_str(), deployment.commit.as_str()) {
-            ("", _) => "no",
+            ("", _) if !deployment.is_restored => "no",
             (_, "") => "unknown",
             _ => "unknown: run `git fetch`",
         }
@@ -324,6 +328,17 @@ mod tests {
         fleet.instances[2].state = "creating".into();
         let expected = [("web:1", Some(1)), ("web:2", Some(0))];
         assert_eq!(running_versions(&fleet), expected.into());
+    }
+
+    #[test]
+    fn a_restored_fleet_that_nobody_observes_has_no_known_version() {
+        let kept = v1::Fleet {
+            restore: "kept".into(),
+            ..fleet("prod", "web:1", &[])
+        };
+        let deployments = of_fleet(&kept, &VersionsByName::new());
+        assert_eq!(deployments[0].version, "");
+        assert_eq!(describe_relation(&deployments[0]), "unknown");
     }
 
     #[test]

@@ -98,6 +98,11 @@ impl FleetRecord {
         !self.may_have_sets() && !self.can_be_enforced()
     }
 
+    /// Its stable version, unless its instances may have left that since a restored backup.
+    pub fn known_good(&self) -> Option<&VersionRef> {
+        self.good.as_ref().filter(|_| self.restore.is_none())
+    }
+
     /// Why its stable release must not be used, if a restore is the cause.
     pub fn restore_obstacle(&self) -> Option<ReasonCode> {
         let fleet = self.spec.name.clone();
