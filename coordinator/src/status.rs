@@ -33,7 +33,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const RETRY_FULL: Duration = Duration::from_secs(60);
 
 /// All reasons, with their gRPC codes.
-pub const REASONS: [(&str, Code); 57] = [
+pub const REASONS: [(&str, Code); 61] = [
     ("ADDRESS_TAKEN", Code::AlreadyExists),
     ("AMBIGUOUS", Code::InvalidArgument),
     ("ANOTHER_EPOCH", Code::OutOfRange),
@@ -44,6 +44,7 @@ pub const REASONS: [(&str, Code); 57] = [
     ("COMPACTED", Code::OutOfRange),
     ("DEADLINE", Code::DeadlineExceeded),
     ("DENIED", Code::PermissionDenied),
+    ("ELSEWHERE", Code::FailedPrecondition),
     ("EXHAUSTED", Code::ResourceExhausted),
     ("FORBIDDEN", Code::FailedPrecondition),
     ("FUTURE", Code::OutOfRange),
@@ -60,6 +61,7 @@ pub const REASONS: [(&str, Code); 57] = [
     ("NOT_ALIGNED", Code::FailedPrecondition),
     ("NOT_FOUND", Code::NotFound),
     ("NOT_INVITED", Code::FailedPrecondition),
+    ("NOT_OBSERVED", Code::Unavailable),
     ("NOT_READY", Code::FailedPrecondition),
     ("NO_CERTIFICATE", Code::Unauthenticated),
     ("NO_DAEMON", Code::FailedPrecondition),
@@ -76,8 +78,10 @@ pub const REASONS: [(&str, Code); 57] = [
     ("OUTCOME_UNKNOWN", Code::Unknown),
     ("OVERLOADED", Code::ResourceExhausted),
     ("PASSED_OVER", Code::Aborted),
+    ("PLAN", Code::Internal),
     ("POLICY", Code::PermissionDenied),
     ("PROVIDER", Code::Unavailable),
+    ("REMOVED", Code::PermissionDenied),
     ("REQUEST_ID_REUSED", Code::FailedPrecondition),
     ("REVOKED", Code::FailedPrecondition),
     ("STALE", Code::Unavailable),

@@ -23,6 +23,7 @@ mod lexer;
 mod licence;
 mod module_paths;
 mod names;
+mod reasons;
 mod skips;
 
 /// A committed text file.
@@ -78,6 +79,7 @@ pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
     problems.extend(dependencies::check_resolved_graph(workspace)?);
     problems.extend(dashboards::find_problems(workspace)?);
     problems.extend(reference::find_outdated_pages(workspace)?);
+    problems.extend(reasons::find_undocumented(&texts));
     problems.extend(skips::find_uncounted_skips(&texts));
     let of_suites = table::problems(workspace)?.into_iter();
     problems.extend(of_suites.map(|what| TidyProblem::new(table::PATH, what)));

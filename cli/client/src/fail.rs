@@ -202,7 +202,7 @@ pub fn hint_for(status: &Status, reason: Option<&str>) -> Option<&'static str> {
             "ask a farm administrator to check `[sign_in]` and `[[workloads]]` in the members' \
              configuration"
         }
-        (Code::Unavailable, Some("NO_WORKER")) => {
+        (Code::Unavailable, Some("NO_WORKER" | "NOT_OBSERVED")) => {
             "run `oast worker list` to see the connected workers"
         }
         // HTTP/2 reads a TLS alert as such a frame.
