@@ -94,6 +94,8 @@ async fn names_no_restored_version(stage: &Stage) -> Result<()> {
     let plan = cli.good(&["rollout", "plan", FLEET, "web:1", "-o", "json"])?;
     let plan: serde_json::Value = serde_json::from_str(&plan)?;
     ensure!(plan["from"] == "", "{plan}");
+    let shown = cli.good(&["fleet", "show", FLEET])?;
+    ensure!(shown.contains("web:1 (in the backup)"), "{shown}");
     let mut fleets = stage.farm.api(stage.farm.leader().await?)?.fleets();
     let board = fleets.get_board(call(GetBoardRequest::default())).await?;
     let services = board.into_inner().services;

@@ -276,12 +276,16 @@ impl ImagesApi {
     }
 }
 
-/// The newest version that ran successfully on the fleet and is not in `versions`.
+/// The newest version that ran successfully on the fleet and is not in `versions`. A restore leaves
+/// that unknown.
 fn rollback_target<'v>(
     view: &Ledger,
     fleet: &'v FleetRecord,
     versions: &[VersionRef],
 ) -> Option<&'v VersionRef> {
+    if fleet.restore.is_some() {
+        return None;
+    }
     let well = fleet.well.iter().filter(|well| !well.passed);
     let well = well.map(|well| &well.version);
     let mut candidates = fleet.good.iter().chain(well).chain(&fleet.previous_good);

@@ -223,7 +223,7 @@ fn resolve_release<'v>(
         let fleet = find_fleet(view, &parse_required_field(field, text)?, caller)?;
         if fleet.restore.is_some() {
             let message = format!(
-                "the farm was restored, and does not know what fleet `{text}` runs: name a version from `oast fleet show {text}`"
+                "the farm was restored, and does not know what fleet `{text}` runs: name a version from `oast image list`"
             );
             return Err(status::with_reason(
                 Code::FailedPrecondition,

@@ -147,14 +147,20 @@ fn fleet_facts(fleet: &v1::Fleet) -> Markup {
     let state = fleet.status.as_ref().map(|status| &status.state);
     let rollout_status = fleet.rollout_status.as_ref();
     let rollout_status = rollout_status.filter(|status| Some(&status.state) != state);
+    let release = |version: &str, revision: u64| {
+        html! {
+            (words::release_link(version, revision))
+            @if !fleet.restore.is_empty() && version == fleet.good { " (in the backup)" }
+        }
+    };
     html! {
         dl.facts {
             @if let Some(status) = &fleet.status {
                 dt { "Status" } dd { (words::status_label(status)) " " span.quiet { (words::fleet_status_reason(status, fleet.waiting.as_ref())) } }
             }
-            @if !fleet.target.is_empty() { dt { "Target" } dd { (words::release_link(&fleet.target, fleet.target_revision)) } }
+            @if !fleet.target.is_empty() { dt { "Target" } dd { (release(&fleet.target, fleet.target_revision)) } }
             @if !fleet.good.is_empty() && (fleet.good != fleet.target || fleet.good_revision != fleet.target_revision) {
-                dt { "Stable version" } dd { (words::release_link(&fleet.good, fleet.good_revision)) }
+                dt { "Stable version" } dd { (release(&fleet.good, fleet.good_revision)) }
             }
             @if !fleet.barred.is_empty() {
                 dt { "Blocked versions" } dd { @for barred in &fleet.barred { (words::version_link(barred)) " " } }

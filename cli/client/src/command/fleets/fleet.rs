@@ -396,10 +396,12 @@ fn dash_if_empty(text: &str) -> String {
 
 /// `rollback` is the result of [`fetch_last_rollback`].
 fn format_fleet_details(fleet: &json::Fleet, rollback: &str, retry: Option<String>) -> String {
+    let is_restored = !fleet.restore.is_empty() && !fleet.good.is_empty();
     let label = |version: &String, revision: u64| {
         let release = release::release_name(version, revision);
         match fleet.revoked.contains(version) {
             true => format!("{release} (revoked)"),
+            false if is_restored && *version == fleet.good => format!("{release} (in the backup)"),
             false => dash_if_empty(&release),
         }
     };

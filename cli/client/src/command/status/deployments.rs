@@ -87,14 +87,20 @@ fn running_versions(fleet: &v1::Fleet) -> BTreeMap<&str, Option<u32>> {
     counts
 }
 
-/// Fetches the versions that the fleets run, except those that are deleted or hidden from the user.
+/// The stable version in the backup, if a restore leaves the fleet's own unknown.
+fn restored_version(fleet: &v1::Fleet) -> Option<&str> {
+    (!fleet.restore.is_empty()).then_some(fleet.good.as_str())
+}
+
+/// Fetches the versions that the fleets run, or ran in a restored backup, except those that are
+/// deleted or hidden from the user.
 pub async fn fetch_versions(
     client: &FarmClient,
     fleets: &[v1::Fleet],
 ) -> Result<VersionsByName, Status> {
     let names = fleets
         .iter()
-        .flat_map(|it| running_versions(it).into_keys());
+        .flat_map(|it| running_versions(it).into_keys().chain(restored_version(it)));
     let names: BTreeSet<&str> = names.filter(|name| !name.is_empty()).collect();
     let responses: Vec<_> = stream::iter(names)
         .map(|name| async move { (name, image::fetch_version_summary(client, name).await) })
@@ -162,7 +168,7 @@ pub fn of_all_fleets(fleets: &[v1::Fleet], versions: &VersionsByName) -> Vec<Fle
 }
 
 /// The fleets of a commit's `runs` in rollout order, then the others that run a commit which
-/// `measure` finds in the repository.
+/// `measure` finds in the repository, or may run one since a restored backup.
 pub fn related_to(
     fleets: &[v1::Fleet],
     versions: &VersionsByName,
@@ -180,7 +186,12 @@ pub fn related_to(
             let entry = distances.entry(deployment.commit.clone());
             deployment.distance = *entry.or_insert_with_key(|commit| measure(commit));
         }
-        if position(&fleet.name).is_some() || deployments.iter().any(|it| it.distance.is_some()) {
+        let may_run_one = restored_version(fleet).is_some_and(|name| {
+            let version = versions.get(name);
+            version.is_none_or(|version| measure(&version.commit).is_some())
+        });
+        let runs_one = deployments.iter().any(|it| it.distance.is_some());
+        if position(&fleet.name).is_some() || runs_one || may_run_one {
             related.extend(deployments);
         }
     }
@@ -336,7 +347,19 @@ mod tests {
             restore: "kept".into(),
             ..fleet("prod", "web:1", &[])
         };
-        let deployments = of_fleet(&kept, &VersionsByName::new());
+        let version = v1::ImageVersion {
+            commit: "c1".into(),
+            ..v1::ImageVersion::default()
+        };
+        let versions: VersionsByName = [("web:1".to_owned(), version)].into();
+        let fleets = [kept];
+        assert!(related_to(&fleets, &versions, &[], |_| None).is_empty());
+        let deployments = related_to(&fleets, &versions, &[], |commit| {
+            (commit == "c1").then_some(CommitDistance {
+                behind: 2,
+                ahead: 0,
+            })
+        });
         assert_eq!(deployments[0].version, "");
         assert_eq!(describe_relation(&deployments[0]), "unknown");
     }

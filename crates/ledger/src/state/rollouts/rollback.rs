@@ -65,8 +65,11 @@ impl Ledger {
     }
 
     /// The versions to offer for a rollback: the default target, and then the others that ran well
-    /// on the fleet, most recent first.
+    /// on the fleet, most recent first. None while a restore leaves the most recent ones unknown.
     pub fn rollback_choices(&self, fleet: &FleetRecord) -> Vec<VersionRef> {
+        if fleet.restore.is_some() {
+            return Vec::new();
+        }
         let mut choices: Vec<VersionRef> = self.rollback_target(fleet).into_iter().collect();
         let current = fleet.target.as_ref().map(|target| &target.version);
         let well = fleet.well.iter().map(|well| &well.version);

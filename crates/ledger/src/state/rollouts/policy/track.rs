@@ -272,7 +272,7 @@ impl Ledger {
     /// The version that `oast fleet promote` takes from a fleet: its good one, unless that is in
     /// doubt.
     pub fn promotable<'a>(&self, fleet: &'a FleetRecord) -> Option<&'a VersionRef> {
-        let good = fleet.good.as_ref()?;
+        let good = fleet.known_good()?;
         let is_usable = self.versions.get(good)?.revoked.is_none();
         (is_usable && !self.has_rejected(fleet, good)).then_some(good)
     }
@@ -288,7 +288,9 @@ impl Ledger {
         let preceding = self.preceding_fleet(&target.spec);
         let is_newer = |version: &VersionRef| {
             let good = target.good.as_ref();
-            good.is_none_or(|good| good.image != version.image || self.is_older(good, version))
+            target.restore.is_none()
+                && good
+                    .is_none_or(|good| good.image != version.image || self.is_older(good, version))
         };
         let offers = self.fleets.iter().filter_map(|(name, fleet)| {
             let version = self.promotable(fleet)?;

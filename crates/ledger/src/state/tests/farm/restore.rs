@@ -102,6 +102,26 @@ fn a_worker_that_outlived_the_lost_farm_does_not_get_its_leases_back() {
 }
 
 #[test]
+fn a_kept_fleet_offers_no_version_of_the_backup() {
+    let mut world = running(1);
+    deploy(&mut world, "c2");
+    let offers = |world: &World| {
+        let (ledger, fleet) = (&world.ledger, prod(world));
+        (
+            ledger.promotable(fleet).is_some(),
+            ledger.rollback_choices(fleet).len(),
+        )
+    };
+    assert_eq!(offers(&world), (true, 1));
+    let backup = back_up(&mut world);
+    deploy(&mut world, "c3");
+    restore(&mut world, &backup);
+    assert_eq!(offers(&world), (false, 0));
+    decide(&mut world, None, false);
+    assert_eq!(offers(&world), (false, 0));
+}
+
+#[test]
 fn nothing_changes_before_the_decision() {
     let mut world = behind();
     world.seen.instances[0].state = InstanceState::Stopped;
