@@ -389,7 +389,7 @@ pub enum ChangedJson {
     /// A rollout.
     Rollout(Rollout),
     /// A fleet, without its instances.
-    Fleet(Fleet),
+    Fleet(Box<Fleet>),
     /// The name of a fleet that was deleted.
     DeletedFleet(String),
 }
@@ -400,7 +400,7 @@ impl ChangeJson {
         let what = match change.what? {
             v1::change::What::Run(run) => ChangedJson::Run(run.into()),
             v1::change::What::Rollout(rollout) => ChangedJson::Rollout(rollout.into()),
-            v1::change::What::Fleet(fleet) => ChangedJson::Fleet(fleet.into()),
+            v1::change::What::Fleet(fleet) => ChangedJson::Fleet(Box::new(fleet.into())),
             v1::change::What::DeletedFleet(name) => ChangedJson::DeletedFleet(name),
         };
         Some(ChangeJson {
