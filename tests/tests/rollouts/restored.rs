@@ -4,7 +4,7 @@ use std::fs;
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
-use oast_proto::v1::GetBoardRequest;
+use oast_proto::v1::{GetBoardRequest, GetImageUsageRequest};
 use oast_tests::api::call;
 use oast_tests::farm::Plan;
 use oast_tests::need;
@@ -96,8 +96,19 @@ async fn names_no_restored_version(stage: &Stage) -> Result<()> {
     ensure!(plan["from"] == "", "{plan}");
     let shown = cli.good(&["fleet", "show", FLEET])?;
     ensure!(shown.contains("web:1 (in the backup)"), "{shown}");
-    let mut fleets = stage.farm.api(stage.farm.leader().await?)?.fleets();
-    let board = fleets.get_board(call(GetBoardRequest::default())).await?;
+    let api = stage.farm.api(stage.farm.leader().await?)?;
+    let image = "web".to_owned();
+    let usage = api
+        .images()
+        .get_image_usage(call(GetImageUsageRequest { image }))
+        .await?;
+    let mut users = usage.into_inner().fleets;
+    users.retain(|user| user.fleet == FLEET && user.version == "web:1");
+    ensure!(users.is_empty(), "{users:?}");
+    let board = api
+        .fleets()
+        .get_board(call(GetBoardRequest::default()))
+        .await?;
     let services = board.into_inner().services;
     let mut cells = services.iter().flat_map(|service| &service.cells);
     let cell = cells.find(|cell| cell.fleet == FLEET).context("no cell")?;

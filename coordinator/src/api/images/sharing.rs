@@ -287,12 +287,16 @@ impl ImagesApi {
     }
 
     /// How many instances of a fleet run each version, and whether it is observed. Its stable
-    /// version is always listed.
+    /// version is listed too, unless that is from a restored backup and the instances tell more.
     fn instances_by_version(&self, fleet: &FleetRecord) -> (BTreeMap<VersionRef, u32>, bool) {
         let observation = self.live_state.observation(&fleet.spec.name);
         let observation = observation.filter(|observation| observation.error.is_none());
-        let good = fleet.good.iter().map(|good| (good.clone(), 0));
-        let mut counts: BTreeMap<VersionRef, u32> = good.collect();
+        let good = match observation {
+            Some(_) => fleet.known_good(),
+            None => fleet.good.as_ref(),
+        };
+        let good = good.map(|good| (good.clone(), 0));
+        let mut counts: BTreeMap<VersionRef, u32> = good.into_iter().collect();
         let instances = observation
             .iter()
             .flat_map(|observation| &observation.instances);

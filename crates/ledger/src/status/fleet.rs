@@ -118,7 +118,7 @@ pub fn of_fleet(
         Some((rollout, status)) => Some(active_condition(rollout, status)),
         None => last_condition(fleet),
     });
-    if let (None, Some(good)) = (&fleet.target, &fleet.good)
+    if let (None, Some(good)) = (&fleet.target, fleet.known_good())
         && is_revoked(ledger, good)
         && !(is_known && revoked.contains(good))
     {
@@ -192,7 +192,10 @@ fn revoked_versions(
         // Instances may run the stable version until a rollout has replaced all of them.
         None => fleet.good.iter().collect(),
     };
-    versions.extend(fleet.target.as_ref().map(|target| &target.version));
+    // Nothing moves an idle fleet to the target of a restored backup.
+    if fleet.restore.is_none() || fleet.active.is_some() {
+        versions.extend(fleet.target.as_ref().map(|target| &target.version));
+    }
     versions.retain(|version| is_revoked(ledger, version));
     versions.into_iter().cloned().collect()
 }

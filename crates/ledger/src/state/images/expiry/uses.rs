@@ -22,6 +22,8 @@ pub enum KeepReason {
     ScaleSet(FleetName),
     /// It is this fleet's stable or desired version.
     Fleet(FleetName),
+    /// This fleet had it, or could return to it, in a restored backup.
+    Restored(FleetName),
     /// An open rollout brings it, or may return to it.
     Rollout(RolloutId),
     /// A rollout to this fleet is queued.
@@ -59,6 +61,9 @@ impl fmt::Display for KeepReason {
             KeepReason::Channel(channel) => write!(f, "channel {channel} points to it"),
             KeepReason::RollbackTarget(fleet) => {
                 write!(f, "it is the rollback target of fleet {fleet}")
+            }
+            KeepReason::Restored(fleet) => {
+                write!(f, "fleet {fleet} needs it to return to the restored state")
             }
             KeepReason::RevertTarget(channel) => {
                 write!(f, "it is the previous version of channel {channel}")
@@ -240,12 +245,19 @@ impl Ledger {
         let name = || fleet.spec.name.clone();
         let target = fleet.target.as_ref().map(|target| &target.version);
         let current = fleet.good.iter().chain(target);
-        reasons.keep_all(current.clone(), &KeepReason::Fleet(name()));
+        let unless_restored = |reason: KeepReason| match fleet.restore {
+            Some(_) => KeepReason::Restored(name()),
+            None => reason,
+        };
+        reasons.keep_all(current.clone(), &unless_restored(KeepReason::Fleet(name())));
         let requested = fleet.requested.as_ref().map(|request| &request.version);
         reasons.keep_all(requested, &KeepReason::Queued(name()));
         let earlier = self.earlier_good_version(fleet);
         let earlier = earlier.iter().chain(&fleet.previous_good);
-        reasons.keep_all(earlier, &KeepReason::RollbackTarget(name()));
+        reasons.keep_all(
+            earlier,
+            &unless_restored(KeepReason::RollbackTarget(name())),
+        );
         if is_unobserved && fleet.may_have_sets() {
             let well = fleet.well.iter().map(|well| &well.version);
             let fleet_versions = current.chain(well).chain(&fleet.barred);

@@ -122,6 +122,33 @@ fn a_kept_fleet_offers_no_version_of_the_backup() {
 }
 
 #[test]
+fn a_kept_fleet_is_not_revoked_with_a_version_that_it_has_left() {
+    let mut world = kept();
+    let (version, reason) = (world.version(1), Some("CVE".to_owned()));
+    act(
+        &mut world,
+        "ann",
+        Command::RevokeVersion { version, reason },
+    )
+    .expect("revoked");
+    assert_eq!(state(&world), "kept");
+    // Without an observation, it may still run that version.
+    let unobserved = of_fleet(&world.ledger, prod(&world), None, None);
+    assert_eq!(unobserved.summary.state, "revoked");
+}
+
+#[test]
+fn the_versions_of_a_kept_fleet_stay_as_those_of_the_backup() {
+    let world = kept();
+    let team = &prod(&world).spec.team;
+    let reasons = world.ledger.kept_versions(team, &Default::default(), None);
+    assert_eq!(
+        reasons[&world.version(1)].to_string(),
+        "fleet web-prod needs it to return to the restored state"
+    );
+}
+
+#[test]
 fn nothing_changes_before_the_decision() {
     let mut world = behind();
     world.seen.instances[0].state = InstanceState::Stopped;
