@@ -152,7 +152,7 @@ fn shared_image_fleets(ledger: &Ledger) -> BTreeMap<[&str; 2], f64> {
     for (name, image) in images.filter(|(_, image)| !image.audience.is_empty()) {
         counts.extend(UsageState::ALL.map(|state| ([name.as_str(), state.as_str()], 0.0)));
         for (_, fleet) in ledger.fleets().iter() {
-            let good = fleet.good.iter();
+            let good = fleet.known_good().into_iter();
             let states = good.flat_map(|good| ledger.image_usage(image, fleet, good).into_values());
             if let Some(worst) = states.max() {
                 *counts.entry([name.as_str(), worst.as_str()]).or_default() += 1.0;

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, ensure};
-use oast_proto::v1::{GetBoardRequest, GetImageUsageRequest};
+use oast_proto::v1::{FindInstancesRequest, GetBoardRequest, GetImageUsageRequest};
 use oast_tests::api::call;
 use oast_tests::farm::Plan;
 use oast_tests::need;
@@ -94,9 +94,20 @@ async fn names_no_restored_version(stage: &Stage) -> Result<()> {
     let plan = cli.good(&["rollout", "plan", FLEET, "web:1", "-o", "json"])?;
     let plan: serde_json::Value = serde_json::from_str(&plan)?;
     ensure!(plan["from"] == "", "{plan}");
-    let shown = cli.good(&["fleet", "show", FLEET])?;
-    ensure!(shown.contains("web:1 (in the backup)"), "{shown}");
+    for command in [&["fleet", "show", FLEET][..], &["fleet", "list"]] {
+        let shown = cli.good(command)?;
+        ensure!(shown.contains("web:1 (in the backup)"), "{shown}");
+    }
     let api = stage.farm.api(stage.farm.leader().await?)?;
+    for package in ["", "libc6"] {
+        let request = FindInstancesRequest {
+            version: "web:1".to_owned(),
+            package: package.to_owned(),
+        };
+        let found = api.images().find_instances(call(request)).await?;
+        let found = found.into_inner();
+        ensure!(found.fleets.is_empty(), "{package}: {found:?}");
+    }
     let image = "web".to_owned();
     let usage = api
         .images()

@@ -198,7 +198,8 @@ fn fleet_findings(
     for (name, fleet) in view.fleets().iter() {
         let target = fleet.target.as_ref().map(|target| &target.version);
         let running = [target, fleet.good.as_ref()].into_iter().flatten();
-        let uses = running.map(|version| ("runs", version));
+        let verb = fleet.restore.map_or("runs", |_| "may run");
+        let uses = running.map(|version| (verb, version));
         let mut uses = uses.chain(fleet.previous_good.iter().map(|old| ("rolls back to", old)));
         let is_faulty =
             |version: &VersionRef| faults.contains_key(&StoreUser::Version(version.clone()));

@@ -241,10 +241,10 @@ impl ImagesApi {
             if !is_visible && !with_other_teams {
                 continue;
             }
-            let good = fleet.good.as_ref();
-            let is_stable = good.is_some_and(|good| versions.contains(good));
             let observation = self.live_state.observation(name);
             let observation = observation.filter(|observation| observation.error.is_none());
+            let good = fleet.presumed_good(observation.is_some());
+            let is_stable = good.is_some_and(|good| versions.contains(good));
             if observation.is_none() && fleet.total() > 0 && (is_visible || is_stable) {
                 unseen.push(caller.name_of_fleet(fleet));
             }

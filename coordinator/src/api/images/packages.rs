@@ -121,7 +121,8 @@ impl ImagesApi {
                 unseen.push(name.to_string());
             }
             let target = fleet.target.as_ref().filter(|_| observation.is_none());
-            for version in fleet.good.iter().chain(target.map(|one| &one.version)) {
+            let good = fleet.presumed_good(observation.is_some());
+            for version in good.into_iter().chain(target.map(|one| &one.version)) {
                 let fleets = running.entry(version.clone()).or_default();
                 fleets.entry(name.to_string()).or_default();
             }

@@ -291,10 +291,7 @@ impl ImagesApi {
     fn instances_by_version(&self, fleet: &FleetRecord) -> (BTreeMap<VersionRef, u32>, bool) {
         let observation = self.live_state.observation(&fleet.spec.name);
         let observation = observation.filter(|observation| observation.error.is_none());
-        let good = match observation {
-            Some(_) => fleet.known_good(),
-            None => fleet.good.as_ref(),
-        };
+        let good = fleet.presumed_good(observation.is_some());
         let good = good.map(|good| (good.clone(), 0));
         let mut counts: BTreeMap<VersionRef, u32> = good.into_iter().collect();
         let instances = observation

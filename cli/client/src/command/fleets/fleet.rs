@@ -157,7 +157,10 @@ pub async fn list_fleets(connect: &ConnectArgs, output: OutputArgs) -> anyhow::R
                     fleet.provider.clone(),
                     json::state(fleet.status.as_ref(), "-"),
                     health_summary(fleet),
-                    dash_if_empty(&fleet.target),
+                    match is_from_backup(fleet, &fleet.target) {
+                        true => format!("{} (in the backup)", fleet.target),
+                        false => dash_if_empty(&fleet.target),
+                    },
                     rollout_state(fleet),
                     addresses(fleet).next().unwrap_or_else(|| "-".to_owned()),
                     match &fleet.status {
@@ -394,14 +397,18 @@ fn dash_if_empty(text: &str) -> String {
     }
 }
 
+/// Whether a version is the fleet's stable one only according to a restored backup.
+fn is_from_backup(fleet: &json::Fleet, version: &str) -> bool {
+    !fleet.restore.is_empty() && !version.is_empty() && version == fleet.good
+}
+
 /// `rollback` is the result of [`fetch_last_rollback`].
 fn format_fleet_details(fleet: &json::Fleet, rollback: &str, retry: Option<String>) -> String {
-    let is_restored = !fleet.restore.is_empty() && !fleet.good.is_empty();
     let label = |version: &String, revision: u64| {
         let release = release::release_name(version, revision);
         match fleet.revoked.contains(version) {
             true => format!("{release} (revoked)"),
-            false if is_restored && *version == fleet.good => format!("{release} (in the backup)"),
+            false if is_from_backup(fleet, version) => format!("{release} (in the backup)"),
             false => dash_if_empty(&release),
         }
     };

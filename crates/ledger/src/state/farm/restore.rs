@@ -103,6 +103,15 @@ impl FleetRecord {
         self.good.as_ref().filter(|_| self.restore.is_none())
     }
 
+    /// The stable version that it counts as using. That of a restored backup is only a guess, which
+    /// an observation of its instances replaces.
+    pub fn presumed_good(&self, is_observed: bool) -> Option<&VersionRef> {
+        match is_observed {
+            true => self.known_good(),
+            false => self.good.as_ref(),
+        }
+    }
+
     /// Why its stable release must not be used, if a restore is the cause.
     pub fn restore_obstacle(&self) -> Option<ReasonCode> {
         let fleet = self.spec.name.clone();
