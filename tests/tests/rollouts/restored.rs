@@ -99,14 +99,18 @@ async fn names_no_restored_version(stage: &Stage) -> Result<()> {
         ensure!(shown.contains("web:1 (in the backup)"), "{shown}");
     }
     let api = stage.farm.api(stage.farm.leader().await?)?;
-    for package in ["", "libc6"] {
+    // The farm knows neither the packages nor the base of web:2.
+    for (version, package) in [("web:1", ""), ("web:1", "libc6"), ("", "libc6")] {
         let request = FindInstancesRequest {
-            version: "web:1".to_owned(),
+            version: version.to_owned(),
             package: package.to_owned(),
         };
         let found = api.images().find_instances(call(request)).await?;
         let found = found.into_inner();
-        ensure!(found.fleets.is_empty(), "{package}: {found:?}");
+        ensure!(
+            found.fleets.is_empty() && found.unseen == [FLEET],
+            "{version} {package}: {found:?}"
+        );
     }
     let image = "web".to_owned();
     let usage = api

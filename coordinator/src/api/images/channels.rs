@@ -225,8 +225,8 @@ impl ImagesApi {
         self.fleets_running(view, &view.descendants(version), caller, with_other_teams)
     }
 
-    /// Fleets that run one of the versions according to observations or records, and unobserved
-    /// fleets.
+    /// Fleets that run one of the versions according to observations or records, and those for
+    /// which that is unknown.
     fn fleets_running(
         &self,
         view: &Ledger,
@@ -245,12 +245,16 @@ impl ImagesApi {
             let observation = observation.filter(|observation| observation.error.is_none());
             let good = fleet.presumed_good(observation.is_some());
             let is_stable = good.is_some_and(|good| versions.contains(good));
-            if observation.is_none() && fleet.total() > 0 && (is_visible || is_stable) {
-                unseen.push(caller.name_of_fleet(fleet));
-            }
+            let is_unobserved = observation.is_none() && fleet.total() > 0;
             let instances = observation
                 .map(|observation| [observation.instances, observation.undeclared].concat())
                 .unwrap_or_default();
+            // A version that a restore has lost may be built on any other.
+            let mut running = instances.iter().flat_map(|instance| &instance.version);
+            let has_lost_version = running.any(|version| view.versions().get(version).is_none());
+            if (is_unobserved || has_lost_version) && (is_visible || is_stable) {
+                unseen.push(caller.name_of_fleet(fleet));
+            }
             let runs = instances.iter().filter(|instance| {
                 let version = instance.version.as_ref();
                 version.is_some_and(|version| versions.contains(version))

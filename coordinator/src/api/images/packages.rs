@@ -53,14 +53,16 @@ impl ImagesApi {
         let query = PackageQuery::parse(&request.package);
         let query = query.map_err(|why| status::invalid_field("package", why))?;
         let view = self.farm.read().await?;
-        let (mut running, unseen) = self.visible_instances(&view, caller);
+        let (mut running, mut unseen) = self.visible_instances(&view, caller);
         if !request.version.is_empty() {
             let version = sharing::find_readable(&view, &request.version, caller)?;
             let family = view.descendants(&version.version);
-            running.retain(|version, _| family.contains(version));
+            // A version that a restore has lost may belong to the family.
+            running.retain(|version, _| {
+                family.contains(version) || view.versions().get(version).is_none()
+            });
         }
         let mut response = v1::FindInstancesResponse {
-            unseen,
             package: request.package.clone(),
             ..v1::FindInstancesResponse::default()
         };
@@ -69,9 +71,13 @@ impl ImagesApi {
             // One lost list must not hide the other answers during an incident.
             let blob = view.versions().get(&version).map(|one| one.image.packages);
             let list = match blob {
-                Some(blob) => self.read_package_list(blob).await?.unwrap_or_default(),
-                None => Vec::new(),
+                Some(blob) => self.read_package_list(blob).await?.ok(),
+                None => None,
             };
+            if list.is_none() {
+                unseen.extend(fleets.keys().cloned());
+            }
+            let list = list.unwrap_or_default();
             if list.iter().all(|package| package.ecosystem.is_none()) {
                 response.unlisted.push(version.to_string());
             }
@@ -93,6 +99,7 @@ impl ImagesApi {
                 }
             }
         }
+        response.unseen = unseen.into_iter().collect();
         response.packages.sort_by(|a, b| a.fleet.cmp(&b.fleet));
         for (fleet, instances) in affected {
             response.fleets.push(v1::AffectedFleet {
@@ -109,8 +116,8 @@ impl ImagesApi {
         &self,
         view: &Ledger,
         caller: &ApiCaller,
-    ) -> (InstancesByVersion, Vec<String>) {
-        let (mut running, mut unseen) = (InstancesByVersion::new(), Vec::new());
+    ) -> (InstancesByVersion, BTreeSet<String>) {
+        let (mut running, mut unseen) = (InstancesByVersion::new(), BTreeSet::new());
         for (name, fleet) in view.fleets().iter() {
             if !caller.can_view(&fleet.spec.team) {
                 continue;
@@ -118,7 +125,7 @@ impl ImagesApi {
             let observation = self.live_state.observation(name);
             let observation = observation.filter(|observation| observation.error.is_none());
             if observation.is_none() && fleet.total() > 0 {
-                unseen.push(name.to_string());
+                unseen.insert(name.to_string());
             }
             let target = fleet.target.as_ref().filter(|_| observation.is_none());
             let good = fleet.presumed_good(observation.is_some());

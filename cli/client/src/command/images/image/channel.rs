@@ -317,6 +317,9 @@ pub async fn restore_version(args: &VersionArgs) -> anyhow::Result<ProcessExit> 
     Ok(ProcessExit::Ok)
 }
 
+/// What precedes the fleets that a search for instances cannot answer for.
+pub(super) const UNSEARCHED_LABEL: &str = "Instance state or image contents unknown";
+
 /// Lists the instances that run a version.
 pub async fn list_version_instances(args: &VersionArgs) -> anyhow::Result<ProcessExit> {
     let client = args.connect.client()?;
@@ -335,11 +338,7 @@ pub async fn list_version_instances(args: &VersionArgs) -> anyhow::Result<Proces
         false => render_affected_fleets(&response.fleets),
     };
     if !response.unseen.is_empty() {
-        let _ = writeln!(
-            text,
-            "Instance state unknown: {}",
-            response.unseen.join(", ")
-        );
+        let _ = writeln!(text, "{UNSEARCHED_LABEL}: {}", response.unseen.join(", "));
     }
     args.output.one(
         &args.version,

@@ -95,6 +95,9 @@ fn format_found_instances(query: &str, response: &json::FindInstancesResponse) -
         "FOUND IN",
     ];
     let mut text = match response.packages.is_empty() {
+        true if !response.unseen.is_empty() => {
+            "Nothing was found, but not every fleet could be searched.\n".to_owned()
+        }
         true => format!(
             "No fleet runs a version that contains {}.\nThis covers only the fleets that you can \
              view; to list other teams' fleets that use your shared image, run `oast image usage \
@@ -109,7 +112,7 @@ fn format_found_instances(query: &str, response: &json::FindInstancesResponse) -
         );
     }
     for (label, names) in [
-        ("Instance state unknown", &response.unseen),
+        (channel::UNSEARCHED_LABEL, &response.unseen),
         (
             "Application packages not recorded (bake again)",
             &response.unlisted,
@@ -135,5 +138,18 @@ mod tests {
         let found = json::FindInstancesResponse::from(v1::FindInstancesResponse::default());
         let text = format_found_instances("flask", &found);
         assert!(text.contains("only the fleets that you can view"), "{text}");
+    }
+
+    #[test]
+    fn a_fleet_that_could_not_be_searched_prevents_an_all_clear() {
+        let found = json::FindInstancesResponse::from(v1::FindInstancesResponse {
+            unseen: vec!["web-prod".to_owned()],
+            ..v1::FindInstancesResponse::default()
+        });
+        assert_eq!(
+            format_found_instances("flask", &found),
+            "Nothing was found, but not every fleet could be searched.\n\
+             Instance state or image contents unknown: web-prod\n"
+        );
     }
 }
