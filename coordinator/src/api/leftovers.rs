@@ -53,11 +53,16 @@ fn of_fleet(fleet: &FleetRecord, deletes_sets: bool) -> Vec<String> {
             "Its adopted scale sets keep running: to remove Oast's tags, run `oast fleet disown`."
                 .to_owned(),
         );
-        left.extend(fleet.good.iter().map(|good| {
+        left.extend(fleet.known_good().map(|good| {
             format!(
                 "They need {good}, which may now expire or be deleted: to keep it, run `oast \
                  image promote {good} CHANNEL --pin`."
             )
+        }));
+        left.extend(fleet.restore.map(|_| {
+            "The restored farm does not know which version they need, and it may now expire or be \
+             deleted: to keep it, run `oast image promote VERSION CHANNEL --pin`."
+                .to_owned()
         }));
         return left;
     }
@@ -112,7 +117,7 @@ pub(super) fn of_release(view: &Ledger, kind: RetainedKind) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use oast_ledger::state::{Command, CommandRequest, RolloutPhase};
+    use oast_ledger::state::{Command, CommandRequest, FleetRestore, RolloutPhase};
     use oast_model::ids::{RolloutId, Seq};
     use oast_model::resource;
     use oast_model::time::Timestamp;
@@ -173,5 +178,10 @@ mod tests {
         assert!(says(&fleet, true, "data disks"));
         fleet.spec.azure.as_mut().expect("set above").adopt = true;
         assert!(says(&fleet, true, "oast image promote web:4"));
+
+        let since = Seq::from_u64(2);
+        fleet.restore = Some(FleetRestore::Kept { since });
+        assert!(!says(&fleet, true, "web:4"), "it is only in the backup");
+        assert!(says(&fleet, true, "oast image promote VERSION"));
     }
 }

@@ -108,11 +108,14 @@ fn fleet_series(reader: StatusReader<'_>) -> [LabelledValues; 6] {
         if status.instances.is_some() {
             serving.insert(labels.clone(), u64::from(status.serving()));
         }
-        revisions.insert(labels.clone(), fleet.releases.good.0);
-        outdated.insert(
-            labels.clone(),
-            reader.ledger.outdated_secrets(fleet).len() as u64,
-        );
+        // After a restore, the settings of its instances are unknown.
+        if fleet.restore.is_none() {
+            revisions.insert(labels.clone(), fleet.releases.good.0);
+            outdated.insert(
+                labels.clone(),
+                reader.ledger.outdated_secrets(fleet).len() as u64,
+            );
+        }
         desired.insert(labels, u64::from(fleet.total()));
     }
     [fleets, rollouts, serving, desired, revisions, outdated]
