@@ -272,10 +272,11 @@ shapes! {
     MoveChannelResponse { version: String, fleets: Vec<String>, warnings: Vec<String> }
     RevokeVersionResponse {
         versions: Vec<String>, fleets: Vec<AffectedFleet>, other_teams: Vec<String>,
+        unseen: Vec<String>,
     }
     AffectedFleet { fleet: String, instances: Vec<String>, back_to: String, other_team: String }
     ImageSharing { image: String, all: bool, teams: Vec<String> }
-    ImageUsage { image: String, fleets: Vec<ImageUser> }
+    ImageUsage { image: String, fleets: Vec<ImageUser>, unseen: Vec<String> }
     ImageUser {
         fleet: String, team: String, version: String, state: String, instances: u32, observed: bool,
     }

@@ -117,7 +117,9 @@ async fn names_no_restored_version(stage: &Stage) -> Result<()> {
         .images()
         .get_image_usage(call(GetImageUsageRequest { image }))
         .await?;
-    let mut users = usage.into_inner().fleets;
+    let usage = usage.into_inner();
+    ensure!(usage.unseen == [FLEET], "{usage:?}");
+    let mut users = usage.fleets;
     users.retain(|user| user.fleet == FLEET && user.version == "web:1");
     ensure!(users.is_empty(), "{users:?}");
     let board = api

@@ -89,9 +89,9 @@ impl ImagesApi {
             _ => return Err(request_id_reused()),
         };
         let view = self.farm.read().await?;
-        let fleets = match request.restore {
-            true => Vec::new(),
-            false => self.fleets_built_on(&view, &version, caller).0,
+        let (fleets, unseen) = match request.restore {
+            true => Default::default(),
+            false => self.fleets_built_on(&view, &version, caller),
         };
         let (mut visible, mut other_teams) = (Vec::new(), BTreeSet::new());
         for record in versions.iter().filter_map(|hit| view.versions().get(hit)) {
@@ -105,6 +105,7 @@ impl ImagesApi {
             versions: visible,
             fleets,
             other_teams: other_teams.into_iter().collect(),
+            unseen,
         })
     }
 
@@ -252,7 +253,17 @@ impl ImagesApi {
             // A version that a restore has lost may be built on any other.
             let mut running = instances.iter().flat_map(|instance| &instance.version);
             let has_lost_version = running.any(|version| view.versions().get(version).is_none());
-            if (is_unobserved || has_lost_version) && (is_visible || is_stable) {
+            let is_known_to_owner = |version: &VersionRef| {
+                view.images().get(&version.image).is_some_and(|image| {
+                    caller.can_view(&image.team) && sharing::has_used(view, fleet, image)
+                })
+            };
+            let is_in_doubt = has_lost_version || fleet.restore.is_some();
+            if (is_unobserved || has_lost_version)
+                && (is_visible
+                    || is_stable
+                    || (is_in_doubt && versions.iter().any(is_known_to_owner)))
+            {
                 unseen.push(caller.name_of_fleet(fleet));
             }
             let runs = instances.iter().filter(|instance| {

@@ -47,6 +47,12 @@ impl ApiCaller {
     }
 }
 
+/// Whether a fleet's recorded stable version uses an image, whose owner may therefore know of the fleet.
+pub(super) fn has_used(view: &Ledger, fleet: &FleetRecord, image: &ImageRecord) -> bool {
+    let good = fleet.good.as_ref();
+    good.is_some_and(|good| !view.image_usage(image, fleet, good).is_empty())
+}
+
 /// The other team's image in `OWNER/NAME`, with any version or channel, if the caller may read it.
 fn shared_image<'l>(view: &'l Ledger, text: &str, caller: &ApiCaller) -> Option<&'l ImageRecord> {
     let name: ImageName = text.split([':', '@']).next()?.parse().ok()?;
@@ -255,12 +261,17 @@ impl ImagesApi {
                 (image, image.name.clone())
             }
         };
-        let mut fleets = Vec::new();
+        let (mut fleets, mut unseen) = (Vec::new(), Vec::new());
         for (_, fleet) in view.fleets().iter() {
             if !caller.can_view(&image.team) && !caller.can_view(&fleet.spec.team) {
                 continue;
             }
             let (counts, observed) = self.instances_by_version(fleet);
+            let is_unknown = counts.keys().any(|it| !view.versions().contains(it))
+                || (fleet.restore.is_some() && !observed && fleet.total() > 0);
+            if is_unknown && (caller.can_view(&fleet.spec.team) || has_used(&view, fleet, image)) {
+                unseen.push(caller.name_of_fleet(fleet));
+            }
             let mut used: BTreeMap<u32, (UsageState, u32)> = BTreeMap::new();
             for (version, count) in counts {
                 for (number, state) in view.image_usage(image, fleet, &version) {
@@ -283,6 +294,7 @@ impl ImagesApi {
         Ok(v1::ImageUsage {
             image: name.to_string(),
             fleets,
+            unseen,
         })
     }
 

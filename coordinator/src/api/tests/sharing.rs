@@ -268,6 +268,46 @@ async fn the_owner_sees_the_fleets_on_an_old_base_and_nothing_else_of_their_team
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_owner_is_told_of_a_fleet_whose_version_the_farm_has_lost() {
+    let teams = Teams::start().await;
+    teams.share(&teams.owner, false).await.unwrap();
+    teams.deploy_web().await;
+    teams.publish_golden('c').await;
+    let unseen = async |token: &str, image: &str| {
+        let mut images = teams.member.images(token);
+        let image = image.to_owned();
+        let usage = images.get_image_usage(v1::GetImageUsageRequest { image });
+        usage.await.unwrap().into_inner().unseen
+    };
+    assert!(unseen(&teams.owner, "golden").await.is_empty());
+    if let Some(seen) = teams.member.eye.seen.lock().unwrap().as_mut() {
+        seen.instances[0].version = Some("web:7".parse().unwrap());
+    }
+    assert_eq!(unseen(&teams.owner, "golden").await, ["payments/web-prod"]);
+    assert_eq!(unseen(&teams.user, "ads/golden").await, ["web-prod"]);
+    // The lost version may be built on another version than the recorded one.
+    let find = v1::FindInstancesRequest {
+        version: "golden:2".into(),
+        ..v1::FindInstancesRequest::default()
+    };
+    let found = teams.member.images(&teams.owner).find_instances(find).await;
+    assert_eq!(found.unwrap().into_inner().unseen, ["payments/web-prod"]);
+    let (_, page) = teams.page(&teams.owner, "/images/golden").await;
+    assert!(page.contains("contents unknown: payments/web-prod"));
+    let revoke = v1::RevokeVersionRequest {
+        version: "golden:2".into(),
+        reason: "CVE".into(),
+        ..v1::RevokeVersionRequest::default()
+    };
+    let revoked = teams
+        .member
+        .images(&teams.owner)
+        .revoke_version(revoke)
+        .await;
+    assert_eq!(revoked.unwrap().into_inner().unseen, ["payments/web-prod"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_list_for_a_team_has_the_images_that_are_shared_with_it() {
     let teams = Teams::start().await;
     let count = async |token: &str, team: &str, name: &str| {

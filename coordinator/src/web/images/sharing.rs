@@ -34,8 +34,12 @@ pub(super) async fn load_image_usage(
 
 /// Only the fleets in `visible` have a page that the visitor can open.
 pub(super) fn image_usage_section(usage: &v1::ImageUsage, visible: &[v1::Fleet]) -> Markup {
-    html! { @if !usage.fleets.is_empty() {
-        h2 { "Fleets that use it" }
+    html! {
+    @if !usage.fleets.is_empty() || !usage.unseen.is_empty() { h2 { "Fleets that use it" } }
+    @if !usage.unseen.is_empty() {
+        p.note { "Instance state or image contents unknown: " (usage.unseen.join(", ")) }
+    }
+    @if !usage.fleets.is_empty() {
         table.rows {
             thead { tr { th { "Fleet" } th { "Team" } th { "Built on" } th { "State" } th.number { "Instances" } } }
             tbody { @for one in &usage.fleets { tr {

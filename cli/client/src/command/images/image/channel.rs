@@ -210,6 +210,9 @@ pub async fn revoke_version(args: &RevokeImageArgs) -> anyhow::Result<ProcessExi
         );
     }
     text.push_str(&render_affected_fleets(&fleets));
+    if !revoked.unseen.is_empty() {
+        let _ = writeln!(text, "{UNSEARCHED_LABEL}: {}", revoked.unseen.join(", "));
+    }
     output_of(args.output, &version, revoked, text)?;
     let mut exit = ProcessExit::Ok;
     for fleet in &fleets {

@@ -4,6 +4,7 @@ use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
 use oast_proto::v1;
 
+use super::channel::UNSEARCHED_LABEL;
 use crate::context::ConnectArgs;
 use crate::json;
 use crate::output::{OutputArgs, format_table, print_note, strip_control_sequences};
@@ -152,10 +153,25 @@ pub async fn show_image_usage(args: &ImageUsageArgs) -> anyhow::Result<ProcessEx
 }
 
 fn render_usage(usage: &v1::ImageUsage, only_outdated: bool) -> String {
+    let known = render_users(usage, only_outdated);
+    match usage.unseen.is_empty() {
+        true => known,
+        false => {
+            let fleets = usage.unseen.join(", ");
+            let fleets = strip_control_sequences(&fleets);
+            format!("{known}{UNSEARCHED_LABEL}: {fleets}\n")
+        }
+    }
+}
+
+fn render_users(usage: &v1::ImageUsage, only_outdated: bool) -> String {
     if usage.fleets.is_empty() {
         let which = if only_outdated { "an old" } else { "a" };
         let image = strip_control_sequences(&usage.image);
-        return format!("No fleet uses {which} version of {image}.\n");
+        return match usage.unseen.is_empty() {
+            true => format!("No fleet uses {which} version of {image}.\n"),
+            false => format!("No fleet is known to use {which} version of {image}.\n"),
+        };
     }
     let rows = usage.fleets.iter().map(|one| {
         [
@@ -177,10 +193,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_fleet_with_unknown_contents_prevents_an_all_clear() {
+        let usage = v1::ImageUsage {
+            image: "golden".to_owned(),
+            fleets: Vec::new(),
+            unseen: vec!["pay/web".to_owned()],
+        };
+        assert_eq!(
+            render_usage(&usage, false),
+            "No fleet is known to use a version of golden.\n\
+             Instance state or image contents unknown: pay/web\n"
+        );
+    }
+
+    #[test]
     fn a_fleet_that_is_not_observed_has_no_count() {
         let mut usage = v1::ImageUsage {
             image: "golden".to_owned(),
-            fleets: Vec::new(),
+            ..v1::ImageUsage::default()
         };
         let none = render_usage(&usage, true);
         assert_eq!(none, "No fleet uses an old version of golden.\n");
