@@ -214,38 +214,49 @@ impl HistoryArchive {
         }
     }
 
-    /// A finished run, with the present name of its team.
+    /// A finished run, with the name that its team had then.
     ///
     /// # Errors
     /// [`ArchiveError`].
     pub fn run(&self, id: RunId) -> Result<Option<RunRecord>, ArchiveError> {
-        let mut archived_record = self.record::<RunSummary, RunRecord>(id.0)?;
-        if let Some(record) = &mut archived_record {
-            self.handle.view().view.follow_rename(&mut record.run.team);
-        }
-        Ok(archived_record)
+        self.record::<RunSummary, RunRecord>(id.0)
     }
 
-    /// A finished rollout, with the present name of its team.
+    /// A finished rollout, with the name that its team had then.
     ///
     /// # Errors
     /// [`ArchiveError`].
     pub fn rollout(&self, id: RolloutId) -> Result<Option<RolloutRecord>, ArchiveError> {
-        let mut archived_record = self.record::<RolloutSummary, RolloutRecord>(id.0)?;
-        if let Some(record) = &mut archived_record {
-            let team = &mut record.rollout.team;
-            self.handle.view().view.follow_rename(team);
-        }
-        Ok(archived_record)
+        self.record::<RolloutSummary, RolloutRecord>(id.0)
     }
 
-    /// An open or finished run, as of the view or later.
+    /// An open or finished run, as of the view or later. Its team has the name that it has in the
+    /// view, because callers check access there, and a later name would be unknown.
     ///
     /// # Errors
     /// [`ArchiveError`].
     pub fn find_run(&self, view: &Ledger, id: RunId) -> Result<Option<RunRecord>, ArchiveError> {
-        view.run_record(id)
-            .map_or_else(|| self.run(id), |open| Ok(Some(open)))
+        match view.run_record(id) {
+            None => Ok(self.run(id)?.map(|record| run_in_view(view, record))),
+            open => Ok(open),
+        }
+    }
+
+    /// Like [`HistoryArchive::find_run`], for a rollout.
+    ///
+    /// # Errors
+    /// [`ArchiveError`].
+    pub fn find_rollout(
+        &self,
+        view: &Ledger,
+        id: RolloutId,
+    ) -> Result<Option<RolloutRecord>, ArchiveError> {
+        match view.rollout_record(id) {
+            None => Ok(self
+                .rollout(id)?
+                .map(|record| rollout_in_view(view, record))),
+            open => Ok(open),
+        }
     }
 
     /// The indexed summary of a finished run, rollout or change.
@@ -380,6 +391,16 @@ impl HistoryArchive {
         let archived = ArchivedRecord::unpack(record).map_err(bad)?;
         T::unpack(&archived.bytes).map(Some).map_err(bad)
     }
+}
+
+fn run_in_view(view: &Ledger, mut record: RunRecord) -> RunRecord {
+    view.follow_rename(&mut record.run.team);
+    record
+}
+
+fn rollout_in_view(view: &Ledger, mut record: RolloutRecord) -> RolloutRecord {
+    view.follow_rename(&mut record.rollout.team);
+    record
 }
 
 fn next_seq(id: Seq) -> Seq {

@@ -4,7 +4,7 @@ use oast_daemon::task::TaskRegistry;
 use oast_ledger::state::{Ledger, RolloutRecord, RunRecord};
 use oast_model::ids::{RolloutId, RunId};
 
-use super::{ArchiveError, HistoryArchive};
+use super::{ArchiveError, HistoryArchive, rollout_in_view, run_in_view};
 
 /// Reads the [`HistoryArchive`] on the blocking pool. Any lookup may wait for a long catch-up of the
 /// index, so handlers get only this.
@@ -34,7 +34,7 @@ impl ArchiveHandle {
         reading.await.map_err(ArchiveError::Lost)?
     }
 
-    /// An open or finished run, as of the view or later. An open one needs no thread.
+    /// See [`HistoryArchive::find_run`]. An open run needs no thread.
     ///
     /// # Errors
     /// [`ArchiveError`].
@@ -46,7 +46,8 @@ impl ArchiveHandle {
         if let Some(open) = view.run_record(id) {
             return Ok(Some(open));
         }
-        self.read("find-run", move |archive| archive.run(id)).await
+        let finished = self.read("find-run", move |archive| archive.run(id));
+        Ok(finished.await?.map(|record| run_in_view(view, record)))
     }
 
     /// Like [`ArchiveHandle::find_run`], for a rollout.
@@ -61,7 +62,7 @@ impl ArchiveHandle {
         if let Some(open) = view.rollout_record(id) {
             return Ok(Some(open));
         }
-        self.read("find-rollout", move |archive| archive.rollout(id))
-            .await
+        let finished = self.read("find-rollout", move |archive| archive.rollout(id));
+        Ok(finished.await?.map(|record| rollout_in_view(view, record)))
     }
 }

@@ -487,11 +487,7 @@ impl FleetsApi {
         let mut rollouts = Vec::new();
         let mut last = None;
         for id in ids.iter().rev().take(page.size) {
-            let record = match view.rollout_record(*id) {
-                None => archive.rollout(*id)?,
-                open => open,
-            };
-            if let Some(record) = record {
+            if let Some(record) = archive.find_rollout(view, *id)? {
                 rollouts.push(self.rollout(view, &record));
             }
             last = Some(*id);

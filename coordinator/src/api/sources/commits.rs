@@ -344,7 +344,9 @@ impl CommitsApi {
         for id in ids.into_iter().rev().take_while(|id| *id > older.id) {
             let facts = match view.runs().get(&id) {
                 Some(open) => Some(BuildFacts::of(open)),
-                None => archive.run(id)?.map(|one| BuildFacts::of(&one.run)),
+                None => archive
+                    .find_run(&view, id)?
+                    .map(|one| BuildFacts::of(&one.run)),
             };
             let is_related = |facts: &BuildFacts| {
                 facts.remote == newer.remote

@@ -215,12 +215,18 @@ async fn a_watch_of_one_team_follows_its_rename() {
     let live = of_team("payments").await;
     let (first, reason) = (run(&member, 'a').await, "enough".to_owned());
     member.lead(Command::CancelRun { run: first, reason }).await;
+    let earlier_view = member.farm.view();
     let rename = v1::RenameTeamRequest {
         team: "payments".into(),
         new_name: "billing".into(),
         ..v1::RenameTeamRequest::default()
     };
     member.resources(ADMIN).rename_team(rename).await.unwrap();
+    // A watch may still be reading the history for a view that does not know the new name.
+    for (view, team) in [(earlier_view, "payments"), (member.farm.view(), "billing")] {
+        let record = member.archive.find_run(&view, first).await.unwrap();
+        assert_eq!(record.unwrap().run.team.as_str(), team);
+    }
     let second = run(&member, 'b').await;
     let until = member.farm.view().seq();
     let wanted = [
