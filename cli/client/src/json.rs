@@ -193,8 +193,9 @@ shapes! {
         target_revision: u64, good_revision: u64, previous_revision: u64,
         blocked_revisions: Vec<u64>, unreleased_settings: Vec<String>, settings_queued: bool,
         outdated_secrets: Vec<String>, warnings: Vec<String>, domains: Vec<String>,
-        restore: String,
+        restore: String, events: Vec<FleetEvent>,
     }
+    FleetEvent { at_ms: u64, state: String, reason: String, error_line: String }
     FleetScaling {
         min_count: u32, max_count: u32, demand: Option<u32>, reason: String,
         changes: Vec<FleetSizeChange>,
@@ -499,7 +500,7 @@ mod tests {
         let json = serde_json::to_string(&Fleet::from(fleet)).expect("json");
         assert_eq!(
             json,
-            r#"{"name":"web","team":"","provider":"","listen":"","seq":0,"generation":0,"total":0,"target":"","good":"","previousGood":"","barred":[],"activeRollout":"","lastRollout":"","lastPhase":"","observed":false,"instances":[{"name":"web-0","version":"","state":"","healthy":true,"inRotation":false,"direct":"","replaced":0,"note":"","zone":"","protected":"","condition":"","resource":"","logAgent":"","logProblem":"","settingsRevision":0,"modified":false}],"note":"","frozen":null,"drift":"","requested":"","waiting":null,"scaling":null,"policy":[],"promotable":"","dropped":"","status":null,"rolloutStatus":null,"serving":0,"revoked":[],"targetRevision":0,"goodRevision":0,"previousRevision":0,"blockedRevisions":[],"unreleasedSettings":[],"settingsQueued":false,"outdatedSecrets":[],"warnings":[],"domains":[],"restore":""}"#
+            r#"{"name":"web","team":"","provider":"","listen":"","seq":0,"generation":0,"total":0,"target":"","good":"","previousGood":"","barred":[],"activeRollout":"","lastRollout":"","lastPhase":"","observed":false,"instances":[{"name":"web-0","version":"","state":"","healthy":true,"inRotation":false,"direct":"","replaced":0,"note":"","zone":"","protected":"","condition":"","resource":"","logAgent":"","logProblem":"","settingsRevision":0,"modified":false}],"note":"","frozen":null,"drift":"","requested":"","waiting":null,"scaling":null,"policy":[],"promotable":"","dropped":"","status":null,"rolloutStatus":null,"serving":0,"revoked":[],"targetRevision":0,"goodRevision":0,"previousRevision":0,"blockedRevisions":[],"unreleasedSettings":[],"settingsQueued":false,"outdatedSecrets":[],"warnings":[],"domains":[],"restore":"","events":[]}"#
         );
     }
 

@@ -348,7 +348,8 @@ pub(super) fn unobserved_fleet(ledger: &Ledger, record: &FleetRecord) -> v1::Fle
         record,
         None,
         None,
-        status::of_fleet(ledger, record, None, active),
+        // Only an observation is compared with the time.
+        status::of_fleet(ledger, record, None, active, Timestamp::EPOCH),
     )
 }
 
@@ -417,6 +418,7 @@ pub(super) fn fleet_to_proto(
         scaling: super::fleets::scaling::of_fleet(fleet, None),
         warnings: Vec::new(),
         examining: false,
+        events: Vec::new(),
         rollback_warnings: Default::default(),
         serving: status.serving(),
         revoked: status.revoked.iter().map(ToString::to_string).collect(),

@@ -6,6 +6,7 @@
 mod board;
 mod commands;
 pub(super) mod diagnosis;
+mod events;
 mod fleet_secrets;
 mod fleet_streams;
 mod reconcile;

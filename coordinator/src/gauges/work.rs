@@ -206,7 +206,9 @@ fn count_instances_by_state(
     let mut states: BTreeMap<[&str; 2], f64> = BTreeMap::new();
     for (name, fleet) in ledger.fleets().iter() {
         let team = fleet.spec.team.as_str();
-        match status::of_fleet(ledger, fleet, observation(name).as_ref(), None).instances {
+        // The time has no effect on the counts.
+        let seen = observation(name);
+        match status::of_fleet(ledger, fleet, seen.as_ref(), None, Timestamp::EPOCH).instances {
             Some(counts) => {
                 for (condition, count) in counts {
                     let state = match condition {

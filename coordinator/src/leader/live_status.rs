@@ -85,7 +85,7 @@ impl StatusReader<'_> {
     ) -> FleetStatus {
         let active = fleet.active.and_then(|id| self.ledger.rollouts().get(&id));
         let active = active.map(|rollout| (rollout, self.rollout(rollout)));
-        let mut status = status::of_fleet(self.ledger, fleet, observation, active);
+        let mut status = status::of_fleet(self.ledger, fleet, observation, active, self.now);
         if let Some(reason) = self.live_state.failed_decision(&fleet.spec.name) {
             status.degrade(reason);
         }

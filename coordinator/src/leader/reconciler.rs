@@ -17,6 +17,7 @@
 mod cron;
 mod expiry;
 mod freshness;
+mod incidents;
 mod jobs;
 mod planning;
 mod pools;
@@ -29,6 +30,7 @@ mod turn;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use oast_ledger::monitor::IncidentMonitor;
 use oast_ledger::rollout::UnhealthyInstances;
 use oast_ledger::schedule::{FreeSlot, PendingGrants, SchedulingRules};
 use oast_ledger::state::{Command, Ledger};
@@ -76,6 +78,8 @@ pub enum ProposalKey {
     Gallery,
     /// The record of a worker's region and labels.
     Site(WorkerName),
+    /// The failures and recoveries of fleets.
+    Incidents,
 }
 
 /// A message from the leader to a worker.
@@ -186,6 +190,7 @@ pub struct LeaderReconciler {
     scaling: ScalingMemory,
     looks: ObservationFreshness,
     resting: RestingFleets,
+    monitor: IncidentMonitor,
     /// When expired versions are next searched for.
     next_expiry: Duration,
     /// When due rescans are next searched for.
@@ -217,6 +222,7 @@ impl LeaderReconciler {
             scaling: ScalingMemory::default(),
             looks: ObservationFreshness::default(),
             resting: RestingFleets::default(),
+            monitor: IncidentMonitor::default(),
             next_expiry: Duration::ZERO,
             next_rescan: Duration::ZERO,
             lease_ttl,
@@ -252,6 +258,7 @@ impl LeaderReconciler {
             (self.failed_plans, self.failed_sizes) = Default::default();
             self.looks = ObservationFreshness::default();
             self.resting = RestingFleets::default();
+            self.monitor = IncidentMonitor::default();
         }
         for session in self.term_state.enter(term, now) {
             self.acts.push(LeaderAction::Close { session });

@@ -81,6 +81,8 @@ pub(super) fn webhook_payload(outgoing: &OutgoingNotice<'_>, link: &str) -> Valu
         "commit": shown(notice.and_then(|it| it.commit.as_ref())),
         "run": shown(notice.and_then(|it| it.run.as_ref())),
         "fleet": shown(notice.and_then(|it| it.fleet.as_ref())),
+        "otherFleets": notice.and_then(|it| it.incident.as_ref()).map_or(&[][..], |it| &it.others),
+        "job": shown(notice.and_then(|it| it.job.as_ref()).map(|(job, _)| job)),
         "rollout": shown(notice.and_then(|it| it.rollout.as_ref())),
         "version": shown(notice.and_then(|it| it.version.as_ref())),
         "resolved": notice.is_some_and(|it| it.is_resolved),

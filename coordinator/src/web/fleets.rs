@@ -4,6 +4,7 @@ pub(super) mod attention;
 pub(super) mod board;
 pub(super) mod commands;
 pub(super) mod diagnosis;
+mod events;
 pub(super) mod fleet;
 mod grid;
 pub(super) mod instance;

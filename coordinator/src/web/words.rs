@@ -62,7 +62,8 @@ pub(super) fn status_symbol_and_class(status: &v1::StatusSummary) -> (&'static s
         ("critical", _) => ("✖", "bad"),
         (
             _,
-            "degraded" | "drifted" | "misconfigured" | "unknown" | "stalled" | "restored" | "kept",
+            "degraded" | "failing" | "drifted" | "misconfigured" | "unknown" | "stalled"
+            | "restored" | "kept",
         ) => ("!", "wait"),
         _ => ("◷", "wait"),
     }

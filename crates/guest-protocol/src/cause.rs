@@ -95,7 +95,8 @@ fn strip_terminal_codes(line: &str) -> String {
     text
 }
 
-fn is_echo(line: &str) -> bool {
+/// Whether a line only repeats that something has failed, as a launcher or an access log does.
+pub fn is_echo(line: &str) -> bool {
     let is_echo = |echo: &&str| match echo.strip_suffix(' ') {
         // Go programs also end their own messages with a child's `exit status 1`.
         Some(_) => line.starts_with(echo),

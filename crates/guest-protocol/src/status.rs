@@ -34,6 +34,8 @@ pub struct GuestStatus {
     pub counters: Option<GuestCounters>,
     /// Why the metrics endpoint cannot be read.
     pub counters_problem: Option<String>,
+    /// The latest error line that a service wrote in the last minute. Secrets are masked.
+    pub last_error: Option<String>,
 }
 
 /// The state and figures of one service.

@@ -57,6 +57,14 @@ fn follow_journal(instance: &GuestInstance, units: &[String]) -> io::Result<()> 
         if let Some(own) = own.filter(|_| !entry.system) {
             own.log_lines += 1;
             own.error_lines += u64::from(is_error);
+            if is_error {
+                // An entry from before a restart of the daemon may be old.
+                let age_ms = sys::wall_micros().saturating_sub(entry.at_micros) / 1000;
+                let at_ms = sys::now_ms().saturating_sub(age_ms);
+                state
+                    .last_error
+                    .record(at_ms, entry.priority, entry.message);
+            }
         }
         drop(guard);
         if entry.system {

@@ -12,6 +12,7 @@ use oast_guest_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::last_error::LastError;
 use crate::mask::SecretMask;
 use crate::service::{self, SelectedService, ServiceTally};
 use crate::settings;
@@ -68,6 +69,7 @@ pub(crate) struct InstanceState {
     pub(crate) modified: bool,
     pub(crate) services: Vec<SelectedService>,
     pub(crate) tally: BootTally,
+    pub(crate) last_error: LastError,
     pub(crate) probes: GuestProbes,
     /// `None` until the check has run against the running services.
     pub(crate) check: Option<Result<(), String>>,
@@ -432,6 +434,7 @@ impl GuestInstance {
                 Some(Err(problem)) => Some(problem.clone()),
                 Some(Ok(true)) | None => None,
             },
+            last_error: state.last_error.text(sys::now_ms(), &state.mask()),
         };
         (status, state.generation)
     }

@@ -23,6 +23,7 @@ mod exits;
 mod follower;
 mod identity;
 mod instance;
+mod last_error;
 mod launch;
 mod link;
 mod logs;

@@ -4,6 +4,7 @@
 //! them and proposes the results. The other modules turn an entry's facts into plain text, which each
 //! sender escapes for its own format.
 
+mod failure;
 mod limits;
 mod notice;
 mod planner;

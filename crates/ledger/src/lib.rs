@@ -1,7 +1,7 @@
 //! The farm's replicated state and the leader's decisions, as pure functions.
 //!
 //! [`state`] is the ledger and the commands that change it. [`schedule`] assigns tasks to workers,
-//! [`rollout`] plans batches, and [`status`] derives what users see.
+//! [`rollout`] plans batches, [`monitor`] finds lasting failures, and [`status`] derives what users see.
 //!
 //! The crate has no clock, randomness or I/O. The time and observations are arguments, and
 //! decisions are return values, so replicas agree and tests can replay them. Workers cannot depend
@@ -23,6 +23,7 @@ mod backoff;
 pub mod board;
 pub mod delivery;
 pub mod insights;
+pub mod monitor;
 mod packed;
 pub mod retention;
 pub mod rollout;

@@ -12,6 +12,7 @@
 
 mod charts;
 mod check;
+mod faults;
 mod forecast;
 mod healthy_time;
 mod hooks;
@@ -38,6 +39,7 @@ pub use oast_model::fleet::instances::{instance_names, spare_names, spares_max, 
 
 pub use charts::{GateChart, gate_charts};
 pub use check::check;
+pub use faults::{ExaminedFleet, MissingFigures};
 pub use forecast::{CallForecast, PlannedBatch, RolloutPlan, forecast};
 pub use healthy_time::health_change;
 pub use judgment::{JudgmentInput, RolloutJudgment, judge_rollout};

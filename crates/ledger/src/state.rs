@@ -60,9 +60,9 @@ pub use farm::keyring::{Ciphertext, KeyChangeCause, Keyring, PublicKeyRecord, Si
 use farm::outbox;
 pub use farm::outbox::{
     DELIVERIES_MAX, DeliveryFailure, DeliveryOutcome, DeliveryProblem, DeliveryResult,
-    DestinationRecord, DestinationSpec, NOTICE_BURST, NoticeTopic, OutboxDestination, OutboxEntry,
-    OutboxKey, OutboxMessage, OutboxSubject, REPEAT_AFTER, ReportedRollout, ReportedRun,
-    ReportedState, RolloutStanding, TeamNotice,
+    DestinationRecord, DestinationSpec, IncidentNotice, NOTICE_BURST, NoticeTopic,
+    OutboxDestination, OutboxEntry, OutboxKey, OutboxMessage, OutboxSubject, REPEAT_AFTER,
+    ReportedRollout, ReportedRun, ReportedState, RolloutStanding, TeamNotice,
 };
 pub use farm::placement::{MigrationPhase, PlacementChange, StoreMigration, StorePlacement};
 pub use farm::restore::{
@@ -72,7 +72,11 @@ pub use farm::restore::{
 pub use farm::store::StoreIdentity;
 pub use fleets::defaults::FleetDefaults;
 pub use fleets::execution::{CommandExecution, CommandStart, ExecutionCause, FleetCommands};
+pub use fleets::fault::{FaultReport, FaultSeverity, FleetFault};
 pub use fleets::fleet_secrets::FleetSecret;
+pub use fleets::incidents::{
+    FleetIncidents, INCIDENT_CHANGES_MAX, IncidentChange, IncidentEvent, ReleaseChange,
+};
 pub use fleets::instance_access::{InstanceAuthority, TicketPurpose};
 pub use fleets::job::JobState;
 pub use fleets::repair_history::{RepairHistory, RepairStreak};

@@ -315,5 +315,7 @@ features! {
         TrueStatuses = "true-statuses",
         /// A fleet is served over HTTPS at its domains.
         Domains = "domains",
+        /// The failures and recoveries of fleets and jobs are recorded and announced.
+        Incidents = "incidents",
     }
 }

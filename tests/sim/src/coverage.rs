@@ -81,6 +81,7 @@ pub const FAULTS: &[&str] = &[
     "instance crashed",
     "instance repaired",
     "instance hung",
+    "database lost",
     "fleet scaled in",
     "rollout scaled out",
     "batch from a fast copy",
@@ -253,6 +254,7 @@ pub const TRANSITIONS: &[(&str, &str)] = &[
     ("WriteCleanup", "wrong state"),
     ("ChangeExport", "done"),
     ("DecideRestore", "done"),
+    ("RecordIncidents", "done"),
 ];
 
 /// Kinds of command by number; a kind that is missing here is counted as "another kind".
@@ -333,6 +335,7 @@ const COMMANDS: &[&str] = &[
     "InterruptSoak",
     "RecordHealth",
     "DecideRestore",
+    "RecordIncidents",
 ];
 
 /// The name of a kind of command.

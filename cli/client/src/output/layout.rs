@@ -225,7 +225,7 @@ fn state_color(state: &str) -> Option<u8> {
     match state {
         "succeeded" | "passed" | "healthy" => Some(32),
         "failed" | "errored" | "rolled_back" | "unhealthy" | "down" | "revoked" => Some(31),
-        "paused" | "awaiting_approval" | "stalled" | "frozen" | "degraded" => Some(33),
+        "paused" | "awaiting_approval" | "stalled" | "frozen" | "degraded" | "failing" => Some(33),
         _ => None,
     }
 }

@@ -87,6 +87,7 @@ impl Fleets for FleetsApi {
         let fleet = find_fleet(&view, &name, &caller)?;
         Ok(Response::new(v1::Fleet {
             examining: self.awaits_examination(&view, fleet),
+            events: super::events::fleet_events(fleet),
             ..self.fleet(fleet)
         }))
     }

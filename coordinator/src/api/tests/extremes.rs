@@ -182,6 +182,7 @@ fn sample(seconds: u64, count: u64) -> ObservedFleet {
             errors: count,
         }),
         scrape_error: None,
+        last_error: None,
     };
     let guest = Some(GuestReport {
         figures: Some(figures),

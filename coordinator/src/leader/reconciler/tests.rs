@@ -20,6 +20,7 @@ use super::*;
 
 mod deaths;
 mod expiry;
+mod incidents;
 mod outdated;
 mod resting;
 mod sites;

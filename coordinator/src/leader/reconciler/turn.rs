@@ -52,6 +52,7 @@ impl LeaderReconciler {
             .reconcile(look.view, &due, time, look.wall)
             .min(rotation);
         self.assign_watches(look.view, &due);
+        self.record_incidents(look.view, time, look.now);
         let mut calendar = TURN_MAX;
         if !look.view.awaits_decision() {
             self.expire_versions(look.view, look.now);

@@ -137,6 +137,7 @@ fn fleet_page(fleet: &v1::Fleet, rollouts: &[v1::Rollout], acts: &Markup) -> Pag
     };
     PageContent::new(&fleet.name, "/fleets")
         .with("about", about)
+        .with("events", super::events::events_section(fleet))
         .with("instances", instances_section(fleet))
         .with("scaling", super::scaling::scaling_section(fleet))
         .with("history", history)

@@ -5,7 +5,7 @@ use oast_model::names::TeamName;
 use oast_model::reason::EndReason;
 use oast_model::resource::NotificationEvent;
 
-use super::one_line;
+use super::{failure, one_line};
 use crate::state::TeamNotice;
 
 /// Digits of a commit id that a message shows.
@@ -27,7 +27,7 @@ pub struct NoticeText {
 impl NoticeText {
     /// The words for a notice that stands for `replaced` earlier ones.
     pub fn of(notice: &TeamNotice, replaced: u32) -> NoticeText {
-        let mut lines = Vec::from_iter(commit_line(notice));
+        let mut lines = failure::failure_lines(notice, commit_line(notice));
         let settings: Vec<String> = notice.settings.iter().map(ToString::to_string).collect();
         lines.extend((!settings.is_empty()).then(|| format!("Settings: {}", settings.join(", "))));
         let is_users = notice.by.is_some() && notice.event != NotificationEvent::Rollback;
@@ -109,6 +109,9 @@ fn notice_title(notice: &TeamNotice) -> String {
             format!("Revoked: {version}, which is running on fleet {fleet}")
         }
         (NotificationEvent::Unreachable, _) => format!("Unreachable: repository {repository}"),
+        (NotificationEvent::Failure | NotificationEvent::Recovery, _) => {
+            failure::failure_title(notice, &fleet)
+        }
     }
 }
 

@@ -5,10 +5,8 @@ use std::time::Duration;
 use oast_model::fleet::{InstanceState, InstanceView, ObservedFleet, ServiceReport};
 use oast_model::time::Timestamp;
 
+use super::faults::{failed_requests, keeps_exiting, ran_out_of_memory};
 use crate::state::{FleetRecord, Ledger, Rollout};
-
-/// How long a service counts as unhealthy after its second exit, and after each further one.
-const EXIT_MEMORY: Duration = Duration::from_secs(10 * 60);
 
 /// Whether the fleet is healthy, if its record says otherwise or is old. Without an observation it is
 /// not. `required` is its entry in [`Ledger::required_times`].
@@ -27,18 +25,22 @@ pub fn health_change(
     let since = fleet.running_since(&good.version)?;
     let active = fleet.active.and_then(|id| ledger.rollouts().get(&id));
     let batch = active.and_then(Rollout::open_batch);
-    let keeps_exiting = |service: &ServiceReport| {
-        let is_recent = |exit: Timestamp| exit >= since && now.since(exit) < EXIT_MEMORY;
-        service.restarts > 1 && service.restarted_at.is_some_and(is_recent)
+    let crashes = |service: &ServiceReport| {
+        keeps_exiting(service, since, now) || ran_out_of_memory(service, since, now)
     };
     let is_ill = |view: &InstanceView| {
         let mut services = view.guest.iter().flat_map(|report| &report.services);
         let is_down = !view.healthy && view.state != InstanceState::Creating;
-        (is_down || services.any(keeps_exiting))
+        (is_down || services.any(crashes))
             && fleet.runs(view, &good)
             && batch.is_none_or(|batch| !batch.instances.contains(&view.name))
     };
     let instances = seen.map_or(&[][..], |seen| &seen.instances);
-    let healthy = instances.iter().any(InstanceView::available) && !instances.iter().any(is_ill);
+    let mut releases = seen.iter().flat_map(|seen| &seen.releases);
+    let fails_requests = releases
+        .any(|figures| failed_requests(figures).is_some() && figures.release == good.to_string());
+    let healthy = instances.iter().any(InstanceView::available)
+        && !instances.iter().any(is_ill)
+        && !fails_requests;
     (healthy != fleet.track.is_counting() || (healthy && is_old)).then_some(healthy)
 }

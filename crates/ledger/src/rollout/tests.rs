@@ -73,6 +73,7 @@ fn fleet(sets: Vec<ScaleSet>, strategy: RolloutStrategy) -> FleetRecord {
         hook_history: Default::default(),
         checks: Default::default(),
         repair_history: Default::default(),
+        incidents: Default::default(),
         restore: None,
         restore_decided: None,
         defaults: None,

@@ -585,6 +585,12 @@ pub enum Command {
     /// Ends the hold after a restore, for one fleet or the farm. Members below cluster version 5 never
     /// receive it.
     DecideRestore(super::RestoreDecision),
+    /// Fleets have failed or recovered. A team gets one message about those in the same state. Members
+    /// below cluster version 5 never receive it.
+    RecordIncidents {
+        /// At most [`super::INCIDENT_CHANGES_MAX`].
+        changes: Vec<super::IncidentChange>,
+    },
 }
 
 /// Starts a run.
@@ -755,6 +761,7 @@ impl Command {
             Command::InterruptSoak { .. } => 73,
             Command::RecordHealth { .. } => 74,
             Command::DecideRestore(_) => 75,
+            Command::RecordIncidents { .. } => 76,
         }
     }
 
@@ -872,7 +879,7 @@ impl Command {
     }
 
     /// The highest kind that this binary knows.
-    pub const LAST_KIND: u32 = 75;
+    pub const LAST_KIND: u32 = 76;
 }
 
 /// An immutable record of finished work.

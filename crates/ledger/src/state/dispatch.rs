@@ -237,6 +237,10 @@ impl Ledger {
                 self.require_leader(who)?;
                 super::rollouts::policy::record_health(self, cx, &fleet, healthy)
             }
+            Command::RecordIncidents { changes } => {
+                self.require_leader(who)?;
+                super::fleets::incidents::record_incidents(self, cx, changes)
+            }
             Command::DecideRestore(decision) => restore::apply_decision(self, cx, who, &decision),
             Command::InterruptSoak {
                 rollout,

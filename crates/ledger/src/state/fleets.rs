@@ -1,4 +1,4 @@
-//! Fleets: their settings, secrets and size, their jobs, and the way into their instances.
+//! Fleets: their settings, secrets and size, their jobs and incidents, and the way into their instances.
 //!
 //! The content of a settings revision never changes. A fleet's secrets reach only the tasks that deliver
 //! one of its releases. An execution starts at most once.
@@ -7,7 +7,9 @@ mod changed_defaults;
 mod container_defaults;
 pub(super) mod defaults;
 pub(super) mod execution;
+pub(super) mod fault;
 pub(super) mod fleet_secrets;
+pub(super) mod incidents;
 pub(super) mod instance_access;
 pub(super) mod job;
 pub(super) mod profiles;

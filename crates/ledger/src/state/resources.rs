@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::fleets::defaults::FleetDefaults;
 use super::fleets::execution::FleetCommands;
+use super::fleets::incidents::{self, FleetIncidents};
 use super::fleets::replacement::FailedReplacement;
 use super::fleets::revisions::{self, FleetReleases};
 use super::fleets::scaling::{self, ScalingRecord};
@@ -192,6 +193,9 @@ pub struct FleetRecord {
     /// The first decision after its last restore. Since cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_decided: Option<Seq>,
+    /// Its recent failures. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub incidents: FleetIncidents,
 }
 
 /// A version that a whole fleet ran well.
@@ -574,6 +578,7 @@ fn apply_fleet(
                     .then_some(FleetDefaults::CURRENT),
                 restore: None,
                 restore_decided: None,
+                incidents: FleetIncidents::default(),
             };
             ledger.fleets.insert(name.clone(), record);
             ledger.keep_if_unknown(&name, cx.seq);
@@ -610,7 +615,9 @@ fn apply_fleet(
             // Reject batches that were planned for the old spec.
             before.generation += 1;
             before.changed = cx.seq;
-            before.revision
+            let revision = before.revision;
+            incidents::record_growth(ledger, cx, &name, size);
+            revision
         }
     };
     let fleet = ledger.fleets.get_mut(&name).expect("stored above");

@@ -3,11 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use oast_model::fleet::{InstanceState, InstanceView, ObservedFleet, VersionRef};
+use oast_model::task::CommandEnd;
+use oast_model::time::Timestamp;
 
 use super::progress::of_rollout_phase;
 use super::{StatusLevel, StatusSummary};
-use crate::rollout::{describe_obstacles, instance_names};
-use crate::state::{BatchPhase, FleetRecord, FleetRestore, Ledger, Rollout, RolloutPhase};
+use crate::rollout::{ExaminedFleet, describe_obstacles, instance_names};
+use crate::state::{
+    FaultReport, FleetFault, FleetRecord, FleetRestore, Ledger, Rollout, RolloutPhase,
+};
 
 /// Whether an instance serves, and if not, why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,6 +95,7 @@ pub fn of_fleet(
     fleet: &FleetRecord,
     observation: Option<&ObservedFleet>,
     active: Option<(&Rollout, StatusSummary)>,
+    now: Timestamp,
 ) -> FleetStatus {
     let provider_error = observation.and_then(|observation| observation.error.as_deref());
     let observation = observation.filter(|observation| observation.error.is_none());
@@ -128,7 +133,12 @@ pub fn of_fleet(
     let is_deployed = fleet.target.is_some() || fleet.good.is_some();
     let rollout = active.as_ref().map(|(rollout, _)| *rollout);
     match observation {
-        Some(observation) => conditions.extend(instance_conditions(fleet, observation, rollout)),
+        Some(seen) => conditions.extend(instance_conditions(&ExaminedFleet {
+            fleet,
+            rollout,
+            seen,
+            now,
+        })),
         None if is_deployed => {
             let reason = match provider_error {
                 Some(_) => "its provider is not responding",
@@ -138,6 +148,7 @@ pub fn of_fleet(
         }
         None => {}
     }
+    conditions.extend(job_conditions(fleet));
     conditions.extend(
         observation
             .and_then(describe_obstacles)
@@ -244,44 +255,48 @@ fn last_condition(fleet: &FleetRecord) -> Option<StatusSummary> {
     Some(StatusSummary::new(state, level, reason))
 }
 
-fn instance_conditions(
-    fleet: &FleetRecord,
-    observation: &ObservedFleet,
-    rollout: Option<&Rollout>,
-) -> Vec<StatusSummary> {
-    // Before its first rollout has succeeded, a fleet is not expected to serve.
+fn job_conditions(fleet: &FleetRecord) -> impl Iterator<Item = StatusSummary> + '_ {
+    fleet.commands.jobs.keys().filter_map(|job| {
+        let (_, end) = fleet.job_result(job)?;
+        let failure =
+            || StatusSummary::new("failing", StatusLevel::Warning, format!("job {job} {end}"));
+        (*end != CommandEnd::Succeeded).then(failure)
+    })
+}
+
+fn fault_condition(examination: &ExaminedFleet<'_>, report: &FaultReport) -> StatusSummary {
+    let FleetFault::OutOfService { serving, .. } = report.fault else {
+        return StatusSummary::new(
+            report.fault.state(),
+            StatusLevel::Warning,
+            report.to_string(),
+        );
+    };
+    // Each instance shows its own cause.
+    let reason = report.fault.to_string();
+    let before = examination.fleet.scaling.growing_from;
+    let is_growing = before.is_some_and(|before| examination.accounted_for() >= before as usize);
+    match serving {
+        _ if is_growing => StatusSummary::new("scaling", StatusLevel::Active, reason),
+        0 => StatusSummary::new(report.fault.state(), StatusLevel::Critical, reason),
+        _ => StatusSummary::new(report.fault.state(), StatusLevel::Warning, reason),
+    }
+}
+
+fn instance_conditions(examination: &ExaminedFleet<'_>) -> Vec<StatusSummary> {
+    let ExaminedFleet {
+        fleet,
+        rollout,
+        seen: observation,
+        ..
+    } = *examination;
     let Some(good) = fleet.good_release() else {
         return Vec::new();
     };
-    let batch = rollout.and_then(Rollout::open_batch);
-    let batch = batch.filter(|batch| batch.phase == BatchPhase::Running);
-    let being_replaced = batch.map_or(0, |batch| batch.instances.len());
-    let serving = observation
-        .instances
-        .iter()
-        .chain(&observation.undeclared)
-        .filter(|one| one.available())
-        .count();
     let total = usize::try_from(fleet.total()).unwrap_or(usize::MAX);
-    let mut conditions = Vec::new();
-    if serving + being_replaced < total {
-        let reason = format!("{serving} of {total} instances in service");
-        let before = fleet.scaling.growing_from;
-        let is_growing = before.is_some_and(|before| serving + being_replaced >= before as usize);
-        conditions.push(match serving {
-            _ if is_growing => StatusSummary::new("scaling", StatusLevel::Active, reason),
-            0 => StatusSummary::new("down", StatusLevel::Critical, reason),
-            _ => StatusSummary::new("degraded", StatusLevel::Warning, reason),
-        });
-    }
-    if let Some(outage) = observation
-        .findings
-        .iter()
-        .find(|finding| finding.is_outage)
-    {
-        let reason = outage.problem.clone();
-        conditions.push(StatusSummary::new("degraded", StatusLevel::Warning, reason));
-    }
+    let faults = examination.faults();
+    let faults = faults.iter().map(|it| fault_condition(examination, it));
+    let mut conditions: Vec<StatusSummary> = faults.collect();
     let is_other =
         |one: &&InstanceView| one.available() && (one.version.is_none() || fleet.has_drifted(one));
     let others = observation.instances.iter().filter(is_other).count();
@@ -289,6 +304,13 @@ fn instance_conditions(
         let all = total.max(observation.instances.len());
         let reason = format!("{others} of {all} instances not on {good}");
         conditions.push(StatusSummary::new("drifted", StatusLevel::Warning, reason));
+    }
+    if let Some(missing) = examination.missing_figures() {
+        conditions.push(StatusSummary::new(
+            "unknown",
+            StatusLevel::Warning,
+            missing.reason,
+        ));
     }
     conditions
 }

@@ -28,6 +28,9 @@ pub struct InstanceFigures {
     pub requests: Option<RequestCounts>,
     /// Why that endpoint gave no counters. If it answers without any, `requests` is set as well.
     pub scrape_error: Option<String>,
+    /// The services' latest error line of the last minute. The leader gets only one per release.
+    #[serde(skip)]
+    pub last_error: Option<String>,
 }
 
 /// A service's own counters. They start again when the service does.
@@ -37,6 +40,14 @@ pub struct RequestCounts {
     pub total: u64,
     /// Those that failed.
     pub errors: u64,
+}
+
+impl RequestCounts {
+    /// Adds other counts. Saturates, because an instance can report any number.
+    pub fn add(&mut self, more: RequestCounts) {
+        self.total = self.total.saturating_add(more.total);
+        self.errors = self.errors.saturating_add(more.errors);
+    }
 }
 
 /// The sums over the instances of one release. Counters start when a worker begins to watch.
@@ -59,6 +70,10 @@ pub struct ReleaseFigures {
     pub error_lines: u64,
     /// The services' own counters, if they were ever read.
     pub requests: Option<RequestCounts>,
+    /// Their increase in the last minute. Older workers omit it.
+    pub recent_requests: Option<RequestCounts>,
+    /// An error line that one of its instances wrote in the last minute, with secrets masked.
+    pub last_error: Option<String>,
 }
 
 /// The measurements by which a fleet scales.

@@ -74,9 +74,16 @@ pub struct ServiceReport {
     pub last_error: Option<String>,
     /// When it last exited, by the worker's clock.
     pub restarted_at: Option<Timestamp>,
+    /// When one of its processes was last killed for lack of memory, by the same clock.
+    pub oom_killed_at: Option<Timestamp>,
 }
 
 impl ServiceReport {
+    /// Whether it last exited with code 0, as a worker does that renews itself now and then.
+    pub fn has_exited_cleanly(&self) -> bool {
+        self.last_exit.as_deref() == Some("exit code 0")
+    }
+
     /// The last exit and error line, as the end of a sentence about the service.
     pub fn cause(&self) -> String {
         let exit = self.last_exit.as_ref().map(|exit| format!(" ({exit})"));

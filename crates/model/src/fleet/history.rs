@@ -17,6 +17,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 const CPU_SAMPLES: u64 = 16;
 /// A release without instances keeps its sums this long, so that a scrape still finds its crash.
 const RELEASE_MEMORY: Duration = Duration::from_secs(10 * 60);
+/// The period of [`ReleaseFigures::recent_requests`].
+const RECENT: Duration = Duration::from_secs(60);
 /// The most releases that a fleet reports. It bounds the labels of metrics.
 const RELEASES_MAX: usize = 4;
 
@@ -38,14 +40,23 @@ struct InstanceTrack {
     cpu: VecDeque<(u64, u64)>,
 }
 
+/// The instances of one release together.
+#[derive(Debug, Default)]
+struct ReleaseTrack {
+    sums: ReleaseFigures,
+    /// When it last had an instance.
+    seen_at: Duration,
+    /// The requests of each sample within [`RECENT`].
+    recent: VecDeque<(Duration, RequestCounts)>,
+}
+
 /// The figures of one fleet over time.
 #[derive(Debug, Default)]
 pub struct FigureHistory {
     /// The time of the first call.
     began: Option<Duration>,
     instances: BTreeMap<InstanceName, InstanceTrack>,
-    /// Each release's sums, and when it last had an instance.
-    releases: BTreeMap<ReleaseRef, (ReleaseFigures, Duration)>,
+    releases: BTreeMap<ReleaseRef, ReleaseTrack>,
     /// The instances in the latest increases.
     reporting: BTreeSet<InstanceName>,
 }
@@ -61,8 +72,9 @@ impl FigureHistory {
         let watched = now.saturating_sub(*self.began.get_or_insert(now));
         let mut previous_instances = std::mem::take(&mut self.instances);
         let mut increases = FigureIncreases::new();
-        for (sums, _) in self.releases.values_mut() {
-            (sums.instances, sums.memory_bytes) = (0, 0);
+        for ReleaseTrack { sums, recent, .. } in self.releases.values_mut() {
+            (sums.instances, sums.memory_bytes, sums.last_error) = (0, 0, None);
+            recent.retain(|(at, _)| now.saturating_sub(*at) < RECENT);
         }
         for view in &observation.instances {
             let before = previous_instances.remove(&view.name);
@@ -106,8 +118,9 @@ impl FigureHistory {
     }
 
     fn add_to_release(&mut self, now: Duration, release: &ReleaseRef, increase: &InstanceFigures) {
-        let (sums, seen_at) = self.releases.entry(release.clone()).or_default();
-        *seen_at = now;
+        let track = self.releases.entry(release.clone()).or_default();
+        track.seen_at = now;
+        let sums = &mut track.sums;
         // An instance's own processes can falsify its figures, so no sum may overflow.
         let add = |sum: &mut u64, more: u64| *sum = sum.saturating_add(more);
         sums.instances += 1;
@@ -116,19 +129,24 @@ impl FigureHistory {
         add(&mut sums.restarts, increase.restarts);
         add(&mut sums.oom_kills, increase.oom_kills);
         add(&mut sums.error_lines, increase.error_lines);
+        if sums.last_error.is_none() {
+            sums.last_error.clone_from(&increase.last_error);
+        }
         if let Some(counts) = increase.requests {
-            let sums = sums.requests.get_or_insert_default();
-            add(&mut sums.total, counts.total);
-            add(&mut sums.errors, counts.errors);
+            sums.requests.get_or_insert_default().add(counts);
+            match track.recent.back_mut() {
+                Some((at, sample)) if *at == now => sample.add(counts),
+                _ => track.recent.push_back((now, counts)),
+            }
         }
     }
 
     fn forget_releases(&mut self, now: Duration) {
         self.releases
-            .retain(|_, (_, seen_at)| now.saturating_sub(*seen_at) < RELEASE_MEMORY);
+            .retain(|_, track| now.saturating_sub(track.seen_at) < RELEASE_MEMORY);
         while self.releases.len() > RELEASES_MAX {
             let releases = self.releases.iter();
-            let least = releases.min_by_key(|(_, (sums, seen_at))| (*seen_at, sums.instances));
+            let least = releases.min_by_key(|(_, track)| (track.seen_at, track.sums.instances));
             let least = least.map(|(release, _)| release.clone());
             self.releases.remove(&least.expect("it is not empty"));
         }
@@ -136,11 +154,15 @@ impl FigureHistory {
 
     /// The sums of the releases that run or recently ran.
     pub fn releases(&self) -> Vec<ReleaseFigures> {
-        let with_release =
-            |(release, (sums, _)): (&ReleaseRef, &(ReleaseFigures, Duration))| ReleaseFigures {
+        let with_release = |(release, track): (&ReleaseRef, &ReleaseTrack)| {
+            let mut recent = RequestCounts::default();
+            track.recent.iter().for_each(|(_, one)| recent.add(*one));
+            ReleaseFigures {
                 release: release.to_string(),
-                ..sums.clone()
-            };
+                recent_requests: track.sums.requests.map(|_| recent),
+                ..track.sums.clone()
+            }
+        };
         self.releases.iter().map(with_release).collect()
     }
 
@@ -240,5 +262,62 @@ impl InstanceTrack {
                 .checked_div(available)?
                 .min(1_000),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::fleet::GuestReport;
+
+    /// Two instances with ten requests a second each. One fails all of them from second 100 to 110.
+    fn fleet_at(second: u64) -> ObservedFleet {
+        let instance = |(name, errors): (&str, u64)| {
+            let view = json!({
+                "name": name, "version": { "image": "web", "number": 1 },
+                "state": "running", "healthy": true, "in_rotation": true, "replaced": 0, "note": "",
+            });
+            let figures = InstanceFigures {
+                uptime_ms: (900 + second) * 1_000,
+                requests: Some(RequestCounts {
+                    total: 9_000 + second * 10,
+                    errors: 500 + errors,
+                }),
+                last_error: (errors > 0 && second < 170).then(|| "no database".to_owned()),
+                ..InstanceFigures::default()
+            };
+            InstanceView {
+                guest: Some(GuestReport {
+                    revision: Some(0),
+                    figures: Some(figures),
+                    ..GuestReport::default()
+                }),
+                ..serde_json::from_value(view).unwrap()
+            }
+        };
+        let failed = (second.clamp(100, 110) - 100) * 10;
+        ObservedFleet {
+            instances: [("a-0", 0), ("a-1", failed)].map(instance).into(),
+            ..ObservedFleet::default()
+        }
+    }
+
+    #[test]
+    fn a_release_reports_the_requests_and_the_error_line_of_the_last_minute() {
+        let mut history = FigureHistory::default();
+        let sample = |second: u64| {
+            history.record(Duration::from_secs(second), &fleet_at(second), None);
+            let release = history.releases().remove(0);
+            let RequestCounts { total, errors } = release.recent_requests.unwrap();
+            (total, errors, release.last_error.is_some())
+        };
+        let samples: Vec<(u64, u64, bool)> = (0..=170).map(sample).collect();
+        assert_eq!(samples[0], (0, 0, false), "earlier errors are not recent");
+        assert_eq!(samples[100], (1_200, 0, false));
+        assert_eq!(samples[110], (1_200, 100, true));
+        assert_eq!(samples[165], (1_200, 50, true));
+        assert_eq!(samples[170], (1_200, 0, false));
     }
 }

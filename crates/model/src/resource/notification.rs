@@ -86,6 +86,12 @@ pub enum NotificationEvent {
     /// A repository cannot be reached.
     #[since(Feature::Notifications)]
     Unreachable,
+    /// A fleet or one of its jobs began to fail, or the fleet's state is unknown.
+    #[since(Feature::Incidents)]
+    Failure,
+    /// That fleet or job works again.
+    #[since(Feature::Incidents)]
+    Recovery,
 }
 
 /// How a rule's messages travel.

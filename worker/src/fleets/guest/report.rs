@@ -16,6 +16,8 @@ const SERVICES_MAX: usize = 64;
 const NAME_MAX: usize = 64;
 /// The most characters of a line.
 const LINE_MAX: usize = 300;
+/// systemd's result of a service that was killed for lack of memory.
+const OOM_RESULT: &str = "oom-kill";
 /// The shortest time over which the current CPU usage is computed.
 const CPU_WINDOW_MS: u64 = 400;
 
@@ -60,12 +62,18 @@ fn service_report(
 ) -> ServiceReport {
     let name = printable_text(&now_seen.name, NAME_MAX);
     let mut earlier = previous.into_iter().flat_map(|report| &report.services);
+    let earlier = earlier.find(|earlier| earlier.name == name);
     let exit = now_seen.last_exit.as_ref();
     // An instance's clock may be wrong, so it dates only the exits before this connection.
-    let restarted_at = match earlier.find(|earlier| earlier.name == name) {
+    let restarted_at = match earlier {
         Some(earlier) if earlier.restarts == now_seen.restarts => earlier.restarted_at,
         Some(_) => Some(now),
         None => exit.map(|exit| Timestamp::from_millis(exit.at_micros / 1000).min(now)),
+    };
+    let oom_killed_at = match earlier {
+        Some(earlier) if earlier.oom_kills == now_seen.oom_kills => earlier.oom_killed_at,
+        Some(_) => Some(now),
+        None => restarted_at.filter(|_| exit.is_some_and(|exit| exit.result == OOM_RESULT)),
     };
     let line = exit.and_then(|exit| exit.cause.as_deref());
     ServiceReport {
@@ -83,12 +91,13 @@ fn service_report(
         last_exit: exit.map(describe_exit),
         last_error: line.map(one_line),
         restarted_at,
+        oom_killed_at,
     }
 }
 
 fn describe_exit(exit: &GuestExit) -> String {
     match exit.end {
-        _ if exit.result == "oom-kill" => "out of memory".to_owned(),
+        _ if exit.result == OOM_RESULT => "out of memory".to_owned(),
         Some(ProcessEnd::Code(code)) => format!("exit code {code}"),
         Some(ProcessEnd::Signal(signal)) => format!("signal {signal}"),
         None => format!("not started: {}", printable_text(&exit.result, NAME_MAX)),
@@ -114,6 +123,7 @@ fn instance_figures(status: &GuestStatus) -> InstanceFigures {
             errors: counters.errors,
         }),
         scrape_error: status.counters_problem.as_deref().map(one_line),
+        last_error: status.last_error.as_deref().map(one_line),
     }
 }
 

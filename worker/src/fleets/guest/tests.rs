@@ -41,6 +41,7 @@ fn a_report_dates_exits_by_the_workers_clock_and_bounds_what_an_instance_sends()
         uptime_ms,
         services: vec![GuestService {
             restarts,
+            oom_kills: restarts,
             cpu_micros,
             last_exit: Some(GuestExit {
                 at_micros: 5_000,
@@ -59,6 +60,8 @@ fn a_report_dates_exits_by_the_workers_clock_and_bounds_what_an_instance_sends()
     let again = guest_report(&status(2, 3_010, 500_000), Some(&same), at(300));
     let times = [&first, &same, &again].map(|report| report.services[0].restarted_at);
     assert_eq!(times, [Some(at(5)), Some(at(5)), Some(at(300))]);
+    let kills = [&first, &same, &again].map(|report| report.services[0].oom_killed_at);
+    assert_eq!(kills, times);
     assert_eq!([same.cpu_millicores, again.cpu_millicores], [Some(250); 2]);
     assert!(first.has_same_state(&same) && !same.has_same_state(&again));
     let cause = again.services[0].cause();

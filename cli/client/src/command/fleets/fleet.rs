@@ -3,6 +3,7 @@
 pub mod adopt;
 pub(crate) mod commands;
 mod delivery;
+mod events;
 mod exec;
 mod last_rollback;
 mod logs;
@@ -477,6 +478,7 @@ fn format_fleet_details(fleet: &json::Fleet, rollback: &str, retry: Option<Strin
         ("Warning", fleet.warnings.join("; ")),
     ]);
     text.push('\n');
+    text.push_str(&events::event_table(fleet));
     text.push_str(&scaling::size_change_table(fleet));
     if !fleet.observed {
         text.push_str("The state of the fleet's instances is unknown.");

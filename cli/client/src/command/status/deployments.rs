@@ -64,7 +64,7 @@ fn fleet_warnings(fleet: &v1::Fleet) -> Vec<String> {
     let outage = fleet
         .status
         .iter()
-        .filter(|status| ["down", "degraded"].contains(&&*status.state));
+        .filter(|status| ["down", "degraded", "failing", "unknown"].contains(&&*status.state));
     let obstacles = fleet.warnings.iter().filter(|_| !fleet.good.is_empty());
     outage
         .map(|status| &status.reason)

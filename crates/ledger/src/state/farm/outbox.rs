@@ -9,6 +9,7 @@
 //! entry. Entries hold facts; [`crate::delivery`] words and schedules them. A farm without `statuses`
 //! and `notifications` stores nothing here. See `docs/decisions/0094-outbox.md`.
 
+mod failures;
 mod message;
 mod notices;
 mod rename;
@@ -28,7 +29,8 @@ use crate::state::version::is_default;
 use crate::state::{ApplyContext, Ledger, Rollout, RunRecord};
 use crate::table::RecordTable;
 pub use message::{
-    OutboxMessage, ReportedRollout, ReportedRun, ReportedState, RolloutStanding, TeamNotice,
+    IncidentNotice, OutboxMessage, ReportedRollout, ReportedRun, ReportedState, RolloutStanding,
+    TeamNotice,
 };
 pub(crate) use notices::TopicState;
 pub(crate) use results::record_deliveries;
@@ -92,6 +94,13 @@ pub enum NoticeTopic {
     Branch(RepositoryName),
     /// Whether a repository can be reached.
     Connection(RepositoryName),
+    /// Whether a fleet works. Its messages have the next topic.
+    Health(FleetName),
+    /// What one command found about this fleet and others. Each has its own topic, so that none is
+    /// held back or replaced.
+    Incident(FleetName, Seq),
+    /// The result of a fleet's job.
+    Job(FleetName, String),
 }
 
 /// What a message is about. A newer message replaces an older one of the same subject.
@@ -273,8 +282,11 @@ impl Ledger {
                 statuses::run_changed(self, cx, &run, &[]);
             }
         }
-        for name in fleets {
-            notices::fleet_changed(self, cx, &name);
+        for name in &fleets {
+            notices::fleet_changed(self, cx, name);
+        }
+        if self.has(Feature::Incidents) {
+            failures::fleets_changed(self, cx, &fleets);
         }
         for name in repositories {
             notices::repository_changed(self, cx, &name);

@@ -6,11 +6,11 @@
 use oast_model::names::FleetName;
 use oast_model::pipeline::{APP_COMMAND_TIMEOUT, cron};
 use oast_model::reason::ReasonCode;
-use oast_model::task::InstanceCommand;
+use oast_model::task::{CommandEnd, InstanceCommand};
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::execution::{self, ExecutionCause, TEMPORARY_INSTANCES_MAX};
+use super::execution::{self, CommandExecution, ExecutionCause, TEMPORARY_INSTANCES_MAX};
 use crate::state::rollouts::rollout_control::revocation_reason;
 use crate::state::{ApplyContext, CommandRejection, FleetRecord, Ledger};
 
@@ -53,6 +53,18 @@ impl FleetRecord {
                 state.since = before.since;
             }
         }
+    }
+
+    /// The last execution that tells whether a job works, with its end. A manual one counts only if
+    /// it succeeded, so that a user can show that a fix works.
+    pub fn job_result(&self, command: &str) -> Option<(&CommandExecution, &CommandEnd)> {
+        let all = self.commands.executions.iter().rev();
+        let mut own = all.filter(|one| one.command.name() == Some(command));
+        own.find_map(|one| match one.end()? {
+            CommandEnd::Cancelled { .. } => None,
+            end @ CommandEnd::Succeeded => Some((one, end)),
+            end => (one.cause == ExecutionCause::Job).then_some((one, end)),
+        })
     }
 
     /// Why a job that is due has to wait.

@@ -180,6 +180,7 @@ pub(crate) fn scale_fleet(
     };
     fleet.scaling.record(change);
     fleet.changed = cx.seq;
+    super::incidents::record_growth(ledger, cx, name, order.from);
     Ok(CommandReply::Done)
 }
 

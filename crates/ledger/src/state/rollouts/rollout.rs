@@ -32,7 +32,7 @@ use super::moves::MoveKind;
 use super::policy::{self, PolicyUse};
 use super::rollout_control::{ControlRecord, OperatorStamp};
 use super::rollout_start::{WELL_MAX, start_queued};
-use crate::state::fleets::{profiles, revisions};
+use crate::state::fleets::{incidents, profiles, revisions};
 use crate::state::runs::run;
 use crate::state::version::is_default;
 use crate::state::workers::lease;
@@ -588,6 +588,7 @@ pub(crate) fn finish(
 ) {
     super::hook_history::record_hooks(ledger, id, phase);
     profiles::record_undone(ledger, id, phase);
+    incidents::record_change(ledger, id, phase);
     if phase == RolloutPhase::Succeeded {
         policy::record_success(ledger, id, cx.now);
         revisions::record_success(ledger, id);

@@ -595,6 +595,7 @@ fn everything() -> World {
     world.farm(Command::RaiseVersion { to: 5 });
     soaks::record(&mut world);
     farm::restore::record(&mut world);
+    outbox::failures::record(&mut world);
     world
 }
 

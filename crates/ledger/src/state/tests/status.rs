@@ -64,7 +64,13 @@ fn open_rollout(world: &World) -> Option<(&Rollout, StatusSummary)> {
 
 fn fleet_status(world: &World) -> FleetStatus {
     let fleet = world.ledger.fleets().get("web-prod").expect("declared");
-    status::of_fleet(&world.ledger, fleet, Some(&world.seen), open_rollout(world))
+    status::of_fleet(
+        &world.ledger,
+        fleet,
+        Some(&world.seen),
+        open_rollout(world),
+        world.now,
+    )
 }
 
 /// The states of the fleet, its rollout and the run.

@@ -11,6 +11,7 @@ use oast_model::resource::FleetSpec;
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::state::fleets::incidents;
 use crate::state::{ApplyContext, CommandRejection, CommandReply, FleetRecord, Ledger};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
@@ -95,7 +96,7 @@ pub(crate) fn resize_set(
         let why = format!("fleet `{name}` is not a fleet of workers");
         return Err(CommandRejection::WrongState(why));
     }
-    let overtime = fleet.overtime(cx.now);
+    let (overtime, size) = (fleet.overtime(cx.now), fleet.total());
     let set_spec = fleet.spec.sets.iter_mut().find(|one| one.name == set);
     let set_spec = set_spec.filter(|one| {
         let within =
@@ -115,6 +116,7 @@ pub(crate) fn resize_set(
     // Reject batches that were planned for the old size.
     fleet.generation += 1;
     fleet.changed = cx.seq;
+    incidents::record_growth(ledger, cx, &name, size);
     Ok(CommandReply::Done)
 }
 

@@ -4,13 +4,14 @@ use oast_model::fleet::VersionRef;
 use oast_model::ids::{RolloutId, RunId};
 use oast_model::names::{FleetName, RepositoryName, TeamName};
 use oast_model::reason::{EndReason, ReasonCode};
-use oast_model::release::SettingChange;
+use oast_model::release::{ReleaseRef, SettingChange};
 use oast_model::resource::NotificationEvent;
-use oast_model::task::EndStatus;
+use oast_model::task::{CommandEnd, EndStatus};
+use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::state::StageKind;
 use crate::state::version::is_default;
+use crate::state::{FaultReport, ReleaseChange, StageKind};
 
 /// Lines of a failure's details that a message keeps.
 const DETAILS_MAX: usize = 60;
@@ -180,6 +181,31 @@ pub struct TeamNotice {
     /// The first keys that a rollout changes. Values stay in the farm. Since cluster version 5.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<SettingChange>,
+    /// The failure or recovery of a fleet. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incident: Option<Box<IncidentNotice>>,
+    /// A job, and how it ended. Since cluster version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub job: Option<(String, CommandEnd)>,
+}
+
+/// The facts of a fleet's failure or recovery.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IncidentNotice {
+    /// What is wrong; `None` for a recovery.
+    pub report: Option<FaultReport>,
+    /// When the incident began.
+    pub began_at: Timestamp,
+    /// When the fleet entered its present state.
+    pub at: Timestamp,
+    /// The last change before a failure.
+    pub change: Option<ReleaseChange>,
+    /// The number of commits that the change is known to have added.
+    pub commits: u32,
+    /// The release to which a rollback would return, if that undoes the change.
+    pub way_back: Option<ReleaseRef>,
+    /// Further fleets that are in the same state.
+    pub others: Vec<FleetName>,
 }
 
 impl TeamNotice {
@@ -203,6 +229,8 @@ impl TeamNotice {
             details: Vec::new(),
             is_resolved: false,
             settings: Vec::new(),
+            incident: None,
+            job: None,
         }
     }
 }

@@ -33,9 +33,9 @@ const UNREACHABLE_GRACE: Duration = Duration::from_secs(80);
 pub(crate) struct TopicState {
     pub(super) team: TeamName,
     /// Only a branch is also remembered while all is well, so that an older run changes nothing.
-    is_active: bool,
-    /// The number of the run, rollout or version that caused it.
-    cause: u64,
+    pub(super) is_active: bool,
+    /// The number of the run, rollout, version or command that caused it.
+    pub(super) cause: u64,
 }
 
 /// Announces a rollout's wait for approval, its pause and its rollback.
@@ -227,8 +227,14 @@ pub(super) fn run_finished(ledger: &mut Ledger, cx: &ApplyContext, run: &Run) {
 pub(super) fn forget_removed(ledger: &mut Ledger) {
     let exists = |topic: &NoticeTopic| match topic {
         NoticeTopic::Approval(id) => ledger.rollouts.contains(id),
-        NoticeTopic::Pause(name) | NoticeTopic::Rollback(name) | NoticeTopic::Revocation(name) => {
-            ledger.fleets.contains(name)
+        NoticeTopic::Pause(name)
+        | NoticeTopic::Rollback(name)
+        | NoticeTopic::Revocation(name)
+        | NoticeTopic::Health(name)
+        | NoticeTopic::Incident(name, _) => ledger.fleets.contains(name),
+        NoticeTopic::Job(name, command) => {
+            let fleet = ledger.fleets.get(name);
+            fleet.is_some_and(|fleet| fleet.commands.jobs.contains_key(command))
         }
         NoticeTopic::Branch(name) | NoticeTopic::Connection(name) => {
             ledger.repositories.contains(name)
@@ -243,7 +249,7 @@ pub(super) fn forget_removed(ledger: &mut Ledger) {
     }
 }
 
-fn of_version(
+pub(super) fn of_version(
     ledger: &Ledger,
     event: NotificationEvent,
     team: &TeamName,
@@ -288,7 +294,7 @@ fn set_condition(
     }
 }
 
-fn key_of(team: &TeamName, rule: &str, topic: &NoticeTopic) -> OutboxKey {
+pub(super) fn key_of(team: &TeamName, rule: &str, topic: &NoticeTopic) -> OutboxKey {
     OutboxKey {
         destination: OutboxDestination::Rule {
             team: team.clone(),
@@ -299,7 +305,7 @@ fn key_of(team: &TeamName, rule: &str, topic: &NoticeTopic) -> OutboxKey {
 }
 
 /// Gives a notice to each rule that wants it.
-fn announce_notice(
+pub(super) fn announce_notice(
     ledger: &mut Ledger,
     cx: &ApplyContext,
     topic: &NoticeTopic,
@@ -323,7 +329,12 @@ fn announce_notice(
 
 /// Marks the undelivered notices of a condition that has ended. They are still sent, unless the
 /// condition ended within its grace period.
-fn resolve_notices(ledger: &mut Ledger, cx: &ApplyContext, team: &TeamName, topic: &NoticeTopic) {
+pub(super) fn resolve_notices(
+    ledger: &mut Ledger,
+    cx: &ApplyContext,
+    team: &TeamName,
+    topic: &NoticeTopic,
+) {
     let rules = ledger.rules_of(team).iter();
     let keys = rules.map(|rule| key_of(team, &rule.name, topic));
     for key in keys.collect::<Vec<_>>() {

@@ -21,13 +21,15 @@ pub(super) fn move_selection(ledger: &mut Ledger, cx: &ApplyContext, selection: 
     move_secrets(ledger, selection);
     // The new team is told what is wrong already.
     let topics = ledger.topics.keys().filter(|topic| match topic {
-        NoticeTopic::Pause(key) | NoticeTopic::Rollback(key) | NoticeTopic::Revocation(key) => {
-            selection.fleets.contains(key)
-        }
+        NoticeTopic::Pause(key)
+        | NoticeTopic::Rollback(key)
+        | NoticeTopic::Revocation(key)
+        | NoticeTopic::Health(key)
+        | NoticeTopic::Job(key, _) => selection.fleets.contains(key),
         NoticeTopic::Branch(key) | NoticeTopic::Connection(key) => {
             selection.repositories.contains(key)
         }
-        NoticeTopic::Approval(_) => false,
+        NoticeTopic::Approval(_) | NoticeTopic::Incident(..) => false,
     });
     for topic in topics.cloned().collect::<Vec<_>>() {
         ledger.topics.remove(&topic);

@@ -1,5 +1,6 @@
 //! Statuses and notifications, from the event to a simulated destination.
 
+pub(crate) mod failures;
 mod limits;
 mod notices;
 mod statuses;

@@ -74,9 +74,15 @@ fn kept() -> World {
 }
 
 fn state(world: &World) -> &'static str {
-    of_fleet(&world.ledger, prod(world), Some(&world.seen), None)
-        .summary
-        .state
+    of_fleet(
+        &world.ledger,
+        prod(world),
+        Some(&world.seen),
+        None,
+        world.now,
+    )
+    .summary
+    .state
 }
 
 fn newest(world: &World) -> u32 {
@@ -133,7 +139,7 @@ fn a_kept_fleet_is_not_revoked_with_a_version_that_it_has_left() {
     .expect("revoked");
     assert_eq!(state(&world), "kept");
     // Without an observation, it may still run that version.
-    let unobserved = of_fleet(&world.ledger, prod(&world), None, None);
+    let unobserved = of_fleet(&world.ledger, prod(&world), None, None, world.now);
     assert_eq!(unobserved.summary.state, "revoked");
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct CommandSite {
     pub(crate) ran: Vec<String>,
     releases: BTreeMap<ExecutionId, oast_model::release::ReleaseRef>,
     /// The next end of a command, unless that is a success.
-    ends: BTreeMap<String, CommandEnd>,
+    pub(crate) ends: BTreeMap<String, CommandEnd>,
     /// The `app` of the pipelines that are pushed.
     pub(crate) app: Option<Box<AppSpec>>,
     /// The containers of the images that are baked.

@@ -287,7 +287,7 @@ fn only_the_leader_scales_and_only_from_the_size_that_it_saw() {
     assert!(world.ask(Principal::farm(), None, grow).is_err());
     let state = |farm: &ScaledFarm| {
         let (ledger, seen) = (&farm.world.ledger, Some(&farm.world.seen));
-        crate::status::of_fleet(ledger, farm.fleet(), seen, None)
+        crate::status::of_fleet(ledger, farm.fleet(), seen, None, Timestamp::EPOCH)
             .summary
             .state
     };

@@ -407,7 +407,7 @@ fn a_blocking_finding_stops_a_rollout_but_not_a_rollback() {
     let version = world.version(5);
     assert!(world.deployed.keys().all(|(_, given)| *given != version));
     let fleet = world.ledger.fleets().get("web-prod").expect("there");
-    let status = crate::status::of_fleet(&world.ledger, fleet, Some(&world.seen), None);
+    let status = crate::status::of_fleet(&world.ledger, fleet, Some(&world.seen), None, world.now);
     assert!(format!("{:?}", status.summary).contains("port 80 is closed: open it"));
     assert_eq!(roll_back(&mut world, None), Some(3));
     world.seen.findings[0].blocks = false;

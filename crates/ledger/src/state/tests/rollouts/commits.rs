@@ -381,7 +381,8 @@ fn no_retry_is_suggested_for_a_revoked_first_version() {
 fn a_fleet_without_a_target_is_not_said_to_run_its_revoked_version() {
     let world = after_abort_on_revoked_version();
     for observation in [None, Some(&ObservedFleet::default())] {
-        let status = crate::status::of_fleet(&world.ledger, prod(&world), observation, None);
+        let status =
+            crate::status::of_fleet(&world.ledger, prod(&world), observation, None, world.now);
         let reason = status.summary.reason;
         assert!(
             reason.contains("its stable version web:1 is revoked"),

@@ -184,7 +184,13 @@ fn a_fleet_whose_renamed_set_still_serves_is_not_down() {
     let mut world = running(1);
     edit(&mut world, |spec| spec.sets[0].name = name("b"));
     world.seen.undeclared = std::mem::take(&mut world.seen.instances);
-    let status = crate::status::of_fleet(&world.ledger, prod(&world), Some(&world.seen), None);
+    let status = crate::status::of_fleet(
+        &world.ledger,
+        prod(&world),
+        Some(&world.seen),
+        None,
+        world.now,
+    );
     assert_eq!((status.summary.state, status.serving()), ("drifted", 3));
 }
 

@@ -83,7 +83,13 @@ fn a_drifted_surge_instance_is_counted_among_all_that_exist() {
     let mut surge = world.seen.instances[0].clone();
     (surge.name, surge.version) = (name("a-2"), Some(world.version(2)));
     world.seen.instances.push(surge);
-    let status = crate::status::of_fleet(&world.ledger, record(&world), Some(&world.seen), None);
+    let status = crate::status::of_fleet(
+        &world.ledger,
+        record(&world),
+        Some(&world.seen),
+        None,
+        world.now,
+    );
     let reason = status.summary.reason;
     assert!(reason.starts_with("1 of 3 instances not on"), "{reason}");
 }

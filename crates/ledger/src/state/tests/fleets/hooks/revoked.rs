@@ -93,7 +93,8 @@ fn a_fleet_is_said_to_run_a_revoked_target_only_if_an_instance_does() {
         (&world.seen, "runs the revoked version web:1"),
         (&ObservedFleet::default(), "its target web:1 is revoked"),
     ] {
-        let status = crate::status::of_fleet(&world.ledger, record(&world), Some(seen), None);
+        let status =
+            crate::status::of_fleet(&world.ledger, record(&world), Some(seen), None, world.now);
         let reason = status.summary.reason;
         assert!(reason.starts_with(expected), "{reason}");
     }
@@ -174,7 +175,7 @@ fn a_restart_after_a_restore_gives_the_fleet_its_target_back() {
     );
     // At cluster version 4, such a fleet stays without a target.
     for (seen, expected) in [(Some(&world.seen), "healthy"), (None, "unknown")] {
-        let status = crate::status::of_fleet(&world.ledger, &fleet, seen, None);
+        let status = crate::status::of_fleet(&world.ledger, &fleet, seen, None, world.now);
         assert_eq!(status.summary.state, expected);
     }
 }

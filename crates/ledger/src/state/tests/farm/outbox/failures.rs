@@ -1,0 +1,524 @@
+//! A fleet's failure and recovery, from the observation to the status and the message.
+
+use oast_model::fleet::{
+    GuestReport, InstanceFigures, ReleaseFigures, RequestCounts, ServiceCondition, ServiceReport,
+};
+use oast_model::task::{CommandEnd, FailedExit};
+
+use super::*;
+use crate::monitor::{FleetSighting, IncidentMonitor};
+use crate::rollout::health_change;
+use crate::state::tests::rollouts::script::{self, prod};
+use crate::status::{self, StatusSummary};
+
+const DOWN: &str = "Down: fleet web-prod";
+const FAILING: &str = "Failing: fleet web-prod";
+const RECOVERED: &str = "Recovered: fleet web-prod";
+const NOTHING: [&str; 0] = [];
+
+/// A farm whose leader examines its fleets every second. All of them show `world.seen`.
+struct WatchedFarm {
+    world: World,
+    courier: Courier,
+    monitor: IncidentMonitor,
+    seconds: u64,
+    has_watcher: bool,
+}
+
+impl WatchedFarm {
+    /// Three instances that went from `web:1` to `web:2`.
+    fn new() -> WatchedFarm {
+        let mut world = script::running(2);
+        notify(
+            &mut world,
+            "[{ name: ops, slack: { secret: db }, events: [failure, recovery] }]",
+        );
+        WatchedFarm {
+            world,
+            courier: Courier::default(),
+            monitor: IncidentMonitor::default(),
+            seconds: 0,
+            has_watcher: true,
+        }
+    }
+
+    fn pass(&mut self, seconds: u64) {
+        for _ in 0..seconds {
+            self.seconds += 1;
+            self.world.now += Duration::from_secs(1);
+            let (world, now) = (&self.world, Duration::from_secs(self.seconds));
+            let sighting = |_: &FleetRecord| match self.has_watcher {
+                true => FleetSighting::Fresh(&world.seen),
+                false => FleetSighting::Unwatched("no worker".to_owned()),
+            };
+            let changes = self
+                .monitor
+                .examine(&world.ledger, now, world.now, sighting);
+            if !changes.is_empty() {
+                self.world.farm(Command::RecordIncidents { changes });
+            }
+            self.courier.deliver(&mut self.world);
+        }
+    }
+
+    /// Lets the first instances fail their check, and the others pass it.
+    fn break_instances(&mut self, count: usize) {
+        for (place, view) in self.world.seen.instances.iter_mut().enumerate() {
+            view.healthy = place >= count;
+        }
+    }
+
+    fn count_requests(&mut self, errors: u64, total: u64) {
+        let counts = Some(RequestCounts { total, errors });
+        self.world.seen.releases = vec![ReleaseFigures {
+            release: prod(&self.world)
+                .good_release()
+                .expect("it runs")
+                .to_string(),
+            instances: 3,
+            requests: counts,
+            recent_requests: counts,
+            last_error: (errors > 0).then(|| "OperationalError: no database".to_owned()),
+            ..ReleaseFigures::default()
+        }];
+    }
+
+    fn report(&mut self, place: usize, change: impl FnOnce(&mut GuestReport)) {
+        let service = ServiceReport {
+            name: "web".to_owned(),
+            state: ServiceCondition::Active,
+            ..ServiceReport::default()
+        };
+        let mut report = GuestReport {
+            revision: Some(prod(&self.world).releases.good.0),
+            services: vec![service],
+            ..GuestReport::default()
+        };
+        change(&mut report);
+        self.world.seen.instances[place].guest = Some(report);
+    }
+
+    fn copy_fleet(&mut self, new_name: &str) {
+        let mut copy = prod(&self.world).clone();
+        copy.spec.name = name(new_name);
+        self.world.ledger.fleets.insert(name(new_name), copy);
+        self.world.ledger.drain();
+    }
+
+    fn status(&self) -> StatusSummary {
+        let World { ledger, seen, .. } = &self.world;
+        status::of_fleet(ledger, prod(&self.world), Some(seen), None, self.world.now).summary
+    }
+
+    fn titles(&self) -> Vec<String> {
+        self.courier.titles()
+    }
+
+    fn last_text(&self) -> String {
+        let notice = self.courier.notices().pop().expect("a message");
+        notice.lines.join("\n")
+    }
+}
+
+fn change_to(report: Option<FleetFault>) -> Command {
+    let change = IncidentChange {
+        fleet: name("web-prod"),
+        report: report.map(FaultReport::from),
+        lasted_ms: 10_000,
+    };
+    Command::RecordIncidents {
+        changes: vec![change],
+    }
+}
+
+const NONE_SERVES: FleetFault = FleetFault::OutOfService {
+    serving: 0,
+    total: 3,
+};
+
+/// An outage and its end, for the recorded log.
+pub(crate) fn record(world: &mut World) {
+    for report in [Some(NONE_SERVES), None] {
+        assert_eq!(world.farm(change_to(report)), CommandReply::Done);
+    }
+}
+
+#[test]
+fn an_outage_gives_one_message_with_its_cause_and_the_way_back_and_one_at_its_end() {
+    let mut farm = WatchedFarm::new();
+    script::declare(&mut farm.world, "settings: { env: { URL: wrong } }");
+    farm.world.settle();
+    farm.pass(90);
+    farm.break_instances(3);
+    farm.count_requests(1, 1_000);
+    farm.pass(10);
+    assert_eq!(farm.titles(), NOTHING);
+    farm.pass(1);
+    assert_eq!(farm.titles(), [DOWN]);
+    let text = farm.last_text();
+    for part in [
+        "Problem: 0 of 3 instances in service\nError: OperationalError: no database\nSince: ",
+        "Last change: web:2 to web:2+1 in ",
+        "Commit: c2\nSettings: adds env.URL\n",
+        "To roll back to web:2: oast rollout rollback web-prod",
+    ] {
+        assert!(text.contains(part), "{part:?} is not in:\n{text}");
+    }
+    assert_eq!(farm.courier.notices()[0].path, "/fleets/web-prod");
+    farm.pass(289);
+    farm.break_instances(0);
+    farm.pass(60);
+    assert_eq!(farm.titles(), [DOWN]);
+    farm.pass(600);
+    assert_eq!(farm.titles(), [DOWN, RECOVERED]);
+    assert!(farm.last_text().starts_with("Lasted: 5m, from "));
+    assert_eq!(prod(&farm.world).incidents.events.len(), 2);
+}
+
+#[test]
+fn no_rollback_is_advised_after_a_rollback_or_for_a_lost_provider() {
+    let mut farm = WatchedFarm::new();
+    farm.world.seen.error = Some("connection refused".to_owned());
+    farm.pass(11);
+    assert_eq!(farm.titles(), ["State unknown: fleet web-prod"]);
+    assert!(!farm.last_text().contains("roll back"));
+    farm.world.seen.error = None;
+    script::move_to(&mut farm.world, 1, true);
+    farm.world.settle();
+    farm.break_instances(3);
+    farm.pass(11);
+    let text = farm.last_text();
+    assert!(text.contains("Last change: web:2 to web:1"), "{text}");
+    assert!(!text.contains("roll back"), "{text}");
+}
+
+#[test]
+fn failed_requests_make_a_fleet_failing_and_stop_its_healthy_time() {
+    let mut farm = WatchedFarm::new();
+    let is_ill = |WatchedFarm { world, .. }: &WatchedFarm| {
+        let seen = Some(&world.seen);
+        health_change(&world.ledger, prod(world), seen, MINUTE, world.now) == Some(false)
+    };
+    for (errors, total) in [(0, 0), (4, 4), (49, 1_000)] {
+        farm.count_requests(errors, total);
+        assert_eq!((farm.status().state, is_ill(&farm)), ("healthy", false));
+    }
+    farm.count_requests(60, 600);
+    assert_eq!((farm.status().state, is_ill(&farm)), ("failing", true));
+    assert_eq!(
+        farm.status().reason,
+        "web:2 failed 60 of 600 requests (10%) within a minute: OperationalError: no database"
+    );
+    farm.pass(11);
+    assert_eq!(farm.titles(), [FAILING]);
+    farm.count_requests(u64::MAX, 7);
+    assert!(farm.status().reason.contains("(100%)"));
+    // A release that was rolled back fails nobody any more.
+    farm.world.seen.releases[0].instances = 0;
+    assert_eq!(farm.status().state, "healthy");
+}
+
+#[test]
+fn repeated_exits_and_one_kill_for_memory_count_for_ten_minutes() {
+    for (restarts, last_exit, is_killed, expected) in [
+        (1, "exit code 1", false, ""),
+        (9, "exit code 0", false, ""),
+        (
+            2,
+            "exit code 1",
+            false,
+            "service web on a-1 has exited 2 times (exit code 1): KeyError",
+        ),
+        (0, "", true, "service web on a-1 ran out of memory"),
+    ] {
+        let mut farm = WatchedFarm::new();
+        let now = Some(farm.world.now);
+        farm.report(1, |report| {
+            let service = &mut report.services[0];
+            (service.restarts, service.restarted_at) = (restarts, now);
+            service.last_exit = Some(last_exit.to_owned());
+            service.last_error = Some("KeyError".to_owned());
+            service.oom_killed_at = now.filter(|_| is_killed);
+        });
+        farm.pass(590);
+        assert_eq!(farm.status().reason, expected);
+        farm.pass(80);
+        assert_eq!(farm.status().state, "healthy");
+        let count = if expected.is_empty() { 0 } else { 2 };
+        assert_eq!(farm.titles(), [FAILING, RECOVERED][..count]);
+    }
+}
+
+#[test]
+fn missing_figures_are_unknown_and_end_no_incident() {
+    let mut farm = WatchedFarm::new();
+    let unread = |requests: Option<RequestCounts>| {
+        Some(InstanceFigures {
+            requests,
+            scrape_error: Some("status 500".to_owned()),
+            ..InstanceFigures::default()
+        })
+    };
+    farm.report(0, |it| it.figures = unread(Some(RequestCounts::default())));
+    assert_eq!(farm.status().state, "healthy", "it has no counter yet");
+    farm.report(0, |it| it.unreachable = Some("timed out".to_owned()));
+    assert_eq!(farm.status().state, "unknown");
+    assert_eq!(farm.status().reason, "no figures from a-0: timed out");
+    farm.count_requests(100, 100);
+    farm.pass(11);
+    farm.count_requests(0, 0);
+    (0..3).for_each(|place| farm.report(place, |it| it.figures = unread(None)));
+    farm.pass(600);
+    assert_eq!(farm.titles(), [FAILING, "State unknown: fleet web-prod"]);
+    (0..3).for_each(|place| farm.report(place, |_| ()));
+    farm.world.seen.releases[0].recent_requests = None;
+    assert!(farm.status().reason.ends_with("upgrade it"));
+}
+
+#[test]
+fn a_worse_fault_is_news_only_if_it_comes_later() {
+    for (seconds, expected) in [(30, &[FAILING][..]), (120, &[FAILING, DOWN])] {
+        let mut farm = WatchedFarm::new();
+        farm.count_requests(10, 100);
+        farm.pass(seconds);
+        farm.break_instances(3);
+        farm.pass(100);
+        farm.break_instances(0);
+        farm.pass(100);
+        assert_eq!(farm.titles(), expected);
+        // The first fault has not ended, and must not hide the next outage.
+        farm.break_instances(3);
+        farm.pass(11);
+        assert_eq!(farm.titles(), [expected, &[DOWN]].concat());
+    }
+}
+
+#[test]
+fn a_shortage_is_announced_only_if_no_repair_ends_it() {
+    let mut farm = WatchedFarm::new();
+    farm.break_instances(1);
+    farm.pass(300);
+    assert_eq!((farm.status().state, farm.titles().len()), ("degraded", 0));
+    farm.pass(1);
+    assert_eq!(farm.titles(), ["Degraded: fleet web-prod"]);
+}
+
+#[test]
+fn a_fleet_that_flaps_for_an_hour_gives_few_messages_and_never_a_stale_all_clear() {
+    for (down, up, most) in [(10, 10, 2), (5, 5, 2), (20, 70, 6), (20, 600, 12)] {
+        let mut farm = WatchedFarm::new();
+        while farm.seconds < 3_600 {
+            farm.break_instances(3);
+            farm.pass(down);
+            if down > 10 {
+                assert_eq!(farm.titles().pop().as_deref(), Some(DOWN));
+            }
+            farm.break_instances(0);
+            farm.pass(up);
+        }
+        farm.pass(1_000);
+        let titles = farm.titles();
+        assert!((2..=most).contains(&titles.len()), "{up}: {titles:?}");
+        assert_eq!(titles.last().map(String::as_str), Some(RECOVERED));
+    }
+}
+
+#[test]
+fn a_lost_worker_gives_each_rule_one_message_about_its_own_fleets() {
+    let mut farm = WatchedFarm::new();
+    notify(
+        &mut farm.world,
+        "[{ name: all, slack: { secret: db } }, { name: one, slack: { secret: db }, fleets: [queue] }]",
+    );
+    farm.copy_fleet("api");
+    farm.has_watcher = false;
+    farm.pass(20);
+    farm.copy_fleet("queue");
+    farm.pass(100);
+    assert_eq!(farm.titles(), NOTHING);
+    farm.pass(600);
+    assert!(
+        farm.courier.notices()[0]
+            .lines
+            .contains(&"Other fleets: queue, web-prod".to_owned())
+    );
+    farm.has_watcher = true;
+    farm.pass(600);
+    let expected = [
+        "State unknown: fleet api and 2 more",
+        "State unknown: fleet queue",
+        "Recovered: fleet api and 2 more",
+        "Recovered: fleet queue",
+    ];
+    assert_eq!(farm.titles(), expected);
+}
+
+#[test]
+fn a_teams_first_rule_is_told_of_an_outage_that_goes_on() {
+    let mut farm = WatchedFarm::new();
+    notify(&mut farm.world, "[]");
+    farm.break_instances(3);
+    farm.pass(100);
+    notify(&mut farm.world, ONE_RULE);
+    farm.pass(100);
+    assert_eq!(farm.titles(), [DOWN]);
+}
+
+#[test]
+fn slow_rollouts_and_growth_give_no_event_but_an_outage_right_after_them_does() {
+    let mut farm = WatchedFarm::new();
+    // Each batch takes longer than any fault may last.
+    let mut batches = 0;
+    let mut settle_slowly = |farm: &mut WatchedFarm| {
+        while farm.world.work() || farm.world.reconcile() {
+            let active = prod(&farm.world).active;
+            let batch = active.and_then(|_| script::open(&farm.world).open_batch());
+            let Some(batch) = batch.filter(|it| it.phase == BatchPhase::Running).cloned() else {
+                continue;
+            };
+            let before = farm.world.seen.clone();
+            let instances = &mut farm.world.seen.instances;
+            instances.retain(|view| !batch.instances.contains(&view.name));
+            farm.pass(310);
+            farm.world.seen = before;
+            batches += 1;
+        }
+    };
+    for count in [1, 0, 2] {
+        script::edit(&mut farm.world, |spec| spec.sets[0].count = count);
+        farm.pass(310);
+        farm.world.settle();
+        farm.world.push(&format!("of {count}"));
+        settle_slowly(&mut farm);
+    }
+    assert_eq!(batches, 3);
+    assert_eq!(prod(&farm.world).incidents.events, []);
+    script::edit(&mut farm.world, |spec| spec.sets[0].count = 0);
+    farm.world.settle();
+    script::edit(&mut farm.world, |spec| spec.sets[0].count = 2);
+    farm.world.settle();
+    farm.break_instances(2);
+    farm.pass(11);
+    assert_eq!(farm.titles(), [DOWN]);
+}
+
+#[test]
+fn a_batch_hides_no_outage_that_its_strategy_does_not_allow() {
+    let mut farm = WatchedFarm::new();
+    let strategy = "rollout: { strategy: { blueGreen: true } }";
+    script::declare(&mut farm.world, strategy);
+    farm.world.push("c3");
+    let is_whole = |world: &World| {
+        let batch = prod(world)
+            .active
+            .and_then(|_| script::open(world).open_batch());
+        batch.is_some_and(|it| it.phase == BatchPhase::Running && it.instances.len() == 3)
+    };
+    while !is_whole(&farm.world) {
+        assert!(farm.world.work() || farm.world.reconcile());
+    }
+    farm.pass(20);
+    assert_eq!(farm.titles(), NOTHING);
+    farm.break_instances(usize::MAX);
+    farm.pass(11);
+    assert_eq!(farm.titles(), [DOWN]);
+}
+
+#[test]
+fn every_lasting_outage_gives_one_failure_and_one_recovery_across_changes_of_leader() {
+    for seed in 1..=12_u64 {
+        let (mut farm, mut state) = (WatchedFarm::new(), seed);
+        let mut below = |limit: u64| {
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (state >> 33) % limit
+        };
+        let mut expected = Vec::new();
+        for _ in 0..5 {
+            let is_lasting = below(3) > 0;
+            let down = if is_lasting {
+                40 + below(200)
+            } else {
+                below(10)
+            };
+            for (broken, seconds, settled) in [(3, down, 12), (0, 1_200, 500)] {
+                farm.break_instances(broken);
+                let first_term = below(seconds.saturating_sub(settled).max(1));
+                farm.pass(first_term);
+                // The new leader has no observation until the workers have reconnected.
+                (farm.monitor, farm.has_watcher) = (IncidentMonitor::default(), false);
+                farm.pass(below(5));
+                farm.has_watcher = true;
+                farm.pass(seconds - first_term);
+            }
+            expected.extend([DOWN, RECOVERED].into_iter().filter(|_| is_lasting));
+            assert_eq!(farm.titles(), expected, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn only_the_leader_records_incidents_and_a_repeated_command_records_nothing() {
+    let WatchedFarm { mut world, .. } = WatchedFarm::new();
+    let down = change_to(Some(NONE_SERVES));
+    assert_eq!(down.since(), 5);
+    let admin = Principal::user("ann", TeamRole::Admin, None);
+    for who in [admin, Principal::worker("w1")] {
+        let result = world.ask(who, None, down.clone());
+        assert!(matches!(result, Err(CommandRejection::Denied(_))));
+    }
+    assert_eq!(world.farm(change_to(None)), CommandReply::Unchanged);
+    for _ in 0..30 {
+        assert_eq!(world.farm(down.clone()), CommandReply::Done);
+        assert_eq!(world.farm(down.clone()), CommandReply::Unchanged);
+        world.farm(change_to(None));
+    }
+    assert_eq!(prod(&world).incidents.events.len(), 20);
+}
+
+#[test]
+fn a_job_is_announced_when_it_begins_to_fail_and_when_it_works_again() {
+    let mut farm = WatchedFarm::new();
+    script::edit(&mut farm.world, |spec| {
+        let job = r#"[{ "command": "migrate", "cron": "* * * * *", "timezone": "UTC" }]"#;
+        spec.jobs = serde_json::from_str(job).expect("a job");
+    });
+    let run_job = |farm: &mut WatchedFarm, fails: bool| {
+        farm.pass(60);
+        let world = &mut farm.world;
+        let end = CommandEnd::Failed {
+            exit: FailedExit::Code(3),
+            line: "no such table".to_owned(),
+        };
+        world
+            .commands
+            .ends
+            .extend(fails.then(|| ("migrate".to_owned(), end)));
+        let start = CommandStart::Job {
+            command: "migrate".to_owned(),
+            since: prod(world).commands.jobs["migrate"].since,
+            now: world.now,
+        };
+        let fleet = name("web-prod");
+        world.farm(Command::StartCommand { fleet, start });
+        world.settle();
+        farm.pass(2);
+    };
+    for fails in [false, true, true] {
+        run_job(&mut farm, fails);
+    }
+    let failed = "Job failed: migrate on fleet web-prod";
+    assert_eq!(farm.titles(), [failed]);
+    assert!(
+        farm.last_text()
+            .starts_with("Result: migrate exited with code 3: no such table")
+    );
+    assert_eq!(farm.status().state, "failing");
+    run_job(&mut farm, false);
+    assert_eq!(
+        farm.titles(),
+        [failed, "Recovered: job migrate on fleet web-prod"]
+    );
+    assert_eq!(farm.status().state, "healthy");
+}
