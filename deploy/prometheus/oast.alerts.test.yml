@@ -211,6 +211,64 @@ tests:
               runbook: docs/runbooks/instances-unavailable.md
               runbook_url: /instances-unavailable.md
 
+  - name: each fleet has its own alerts, and one that starts has none
+    interval: 1m
+    input_series:
+      - series: oast_fleet_status{team="a", fleet="pay", state="down", level="critical"}
+        values: "1x20"
+      - series: oast_fleet_status{team="a", fleet="cart", state="failed", level="critical"}
+        values: "1x20"
+      - series: oast_fleet_serving_instances{team="a", fleet="cart"}
+        values: "0x20"
+      - series: oast_fleet_status{team="a", fleet="builders", state="down", level="critical"}
+        values: "_ 1x4"
+      - series: oast_fleet_desired_instances{team="a", fleet="builders"}
+        values: "0 2x20"
+      - series: oast_fleet_status{team="a", fleet="mail", state="degraded", level="warning"}
+        values: "1x20"
+      - series: oast_fleet_serving_instances{team="a", fleet="mail"}
+        values: "3x20"
+      - series: oast_fleet_desired_instances{team="a", fleet="mail"}
+        values: "4x20"
+      - series: oast_release_requests_total{team="a", fleet="shop", release="shop:2"}
+        values: "0+600x20"
+      - series: oast_release_request_errors_total{team="a", fleet="shop", release="shop:2"}
+        values: "0+60x20"
+      - series: oast_release_requests_total{team="a", fleet="mail", release="mail:1"}
+        values: "0+600x20"
+      - series: oast_release_request_errors_total{team="a", fleet="mail", release="mail:1"}
+        values: "0+6x20"
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: OastFleetDown
+        exp_alerts:
+          - exp_labels: { severity: page, team: a, fleet: pay }
+            exp_annotations:
+              summary: No instance of fleet pay of team a is in service.
+              runbook: docs/runbooks/instances-unavailable.md
+              runbook_url: /instances-unavailable.md
+          - exp_labels: { severity: page, team: a, fleet: cart }
+            exp_annotations:
+              summary: No instance of fleet cart of team a is in service.
+              runbook: docs/runbooks/instances-unavailable.md
+              runbook_url: /instances-unavailable.md
+      - eval_time: 12m
+        alertname: OastFleetDegraded
+        exp_alerts:
+          - exp_labels: { severity: ticket, team: a, fleet: mail }
+            exp_annotations:
+              summary: Only 75% of fleet mail of team a is in service.
+              runbook: docs/runbooks/instances-unavailable.md
+              runbook_url: /instances-unavailable.md
+      - eval_time: 12m
+        alertname: OastRequestsFailing
+        exp_alerts:
+          - exp_labels: { severity: page, team: a, fleet: shop }
+            exp_annotations:
+              summary: Fleet shop of team a fails 10% of its requests.
+              runbook: docs/runbooks/requests-failing.md
+              runbook_url: /requests-failing.md
+
   - name: one small fleet is unreachable beside large healthy ones
     interval: 1m
     input_series:

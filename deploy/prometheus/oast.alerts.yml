@@ -360,6 +360,45 @@ groups:
           runbook_url: "{{ $externalLabels.runbooks }}/webhooks-refused.md"
   - name: oast-fleets
     rules:
+      # The states `failed` and `revoked` outrank `down`. A fleet that grows from nothing is still starting.
+      - alert: OastFleetDown
+        expr: |
+          (
+            max by (team, fleet) (oast_fleet_status{state="down"}) > 0
+            or
+            max by (team, fleet) (oast_fleet_serving_instances) == 0
+            and on (team, fleet) oast_fleet_status{state=~"failed|revoked"}
+          )
+          unless on (team, fleet) min_over_time(oast_fleet_desired_instances[15m]) == 0
+        for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "No instance of fleet {{ $labels.fleet }} of team {{ $labels.team }} is in service."
+          runbook: docs/runbooks/instances-unavailable.md
+          runbook_url: "{{ $externalLabels.runbooks }}/instances-unavailable.md"
+      - alert: OastFleetDegraded
+        expr: |
+          max by (team, fleet) (oast_fleet_serving_instances) / max by (team, fleet) (oast_fleet_desired_instances) <= 0.9
+          and on (team, fleet) oast_fleet_status{state="degraded"}
+        for: 10m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "Only {{ $value | humanizePercentage }} of fleet {{ $labels.fleet }} of team {{ $labels.team }} is in service."
+          runbook: docs/runbooks/instances-unavailable.md
+          runbook_url: "{{ $externalLabels.runbooks }}/instances-unavailable.md"
+      - alert: OastRequestsFailing
+        expr: |
+          (sum by (team, fleet) (increase(oast_release_request_errors_total[5m])) >= 5)
+          / sum by (team, fleet) (increase(oast_release_requests_total[5m])) >= 0.05
+        for: 2m
+        labels:
+          severity: page
+        annotations:
+          summary: "Fleet {{ $labels.fleet }} of team {{ $labels.team }} fails {{ $value | humanizePercentage }} of its requests."
+          runbook: docs/runbooks/requests-failing.md
+          runbook_url: "{{ $externalLabels.runbooks }}/requests-failing.md"
       - alert: OastInstancesUnavailable
         expr: |
           sum by (team) (oast_fleet_instances{state!="available"}) / sum by (team) (oast_fleet_instances) > 0.2
