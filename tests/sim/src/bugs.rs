@@ -121,10 +121,16 @@ pub enum Bug {
     ServingRemovedSet,
     /// A restored farm enforces its state without a decision, as in cluster version 4.
     UnheldRestore,
+    /// An instance that does not serve is announced as an outage at once.
+    HastyAlarm,
+    /// The leader records recoveries, but no failures.
+    SilentOutage,
+    /// A fleet counts as recovered as soon as one instance serves.
+    HastyRecovery,
 }
 
 /// All planted bugs.
-pub const ALL: [Bug; 54] = [
+pub const ALL: [Bug; 57] = [
     Bug::EarlySend,
     Bug::LostVote,
     Bug::SyncLies,
@@ -179,6 +185,9 @@ pub const ALL: [Bug; 54] = [
     Bug::HiddenSets,
     Bug::ServingRemovedSet,
     Bug::UnheldRestore,
+    Bug::HastyAlarm,
+    Bug::SilentOutage,
+    Bug::HastyRecovery,
 ];
 
 impl Bug {
@@ -239,6 +248,9 @@ impl Bug {
             Bug::HiddenSets => "hidden-sets",
             Bug::ServingRemovedSet => "serving-removed-set",
             Bug::UnheldRestore => "unheld-restore",
+            Bug::HastyAlarm => "hasty-alarm",
+            Bug::SilentOutage => "silent-outage",
+            Bug::HastyRecovery => "hasty-recovery",
         }
     }
 
@@ -268,6 +280,7 @@ impl Bug {
             Bug::FalseRegion => plan.keeps_regions(),
             Bug::InheritedSecrets => plan.reorganizes(),
             Bug::UnreadableAfterMove => plan.reorganizes() && plan.has_releases(),
+            Bug::SilentOutage | Bug::HastyRecovery => plan.loses_database(),
             Bug::TeamlessFleets => plan.shares_names,
             Bug::ApplyResetsSize | Bug::UnprovenScaleOut => plan.scales(),
             Bug::UnorderedFleets | Bug::UncheckedPromotion | Bug::RemovedGate => plan.promotes,
@@ -283,6 +296,8 @@ impl Bug {
             Bug::ExpiredNewest => violation.contains("expired, although the image's rule"),
             Bug::ExcessRemoval => violation.contains("out of service after a removal"),
             Bug::UnprovenScaleOut => violation.contains("creates the added instance"),
+            Bug::SilentOutage => violation.contains("has no failure"),
+            Bug::HastyRecovery => violation.contains("recovery too early"),
             _ => self
                 .broken_promise()
                 .is_none_or(|words| violation.contains(words)),
@@ -302,6 +317,7 @@ impl Bug {
             Bug::HiddenSets => "promise 7",
             Bug::ServingRemovedSet => "is one too many",
             Bug::UnheldRestore => "before the decision",
+            Bug::HastyAlarm => "a false alarm",
             _ => return None,
         })
     }

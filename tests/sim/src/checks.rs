@@ -8,6 +8,7 @@ pub mod digests;
 pub mod effects;
 pub mod expiry;
 pub mod hosted;
+pub mod incidents;
 pub mod leaders;
 pub mod leases;
 pub mod outbox;
@@ -88,6 +89,8 @@ pub struct Checks {
     pub promises: promises::Promises,
     /// A restored farm changes nothing before the decision, and issues no number again.
     pub restores: restores::Restores,
+    /// No alarm is false.
+    pub incidents: incidents::Incidents,
 }
 
 impl Checks {

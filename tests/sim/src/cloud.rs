@@ -169,6 +169,14 @@ struct Instance {
     operations: VecDeque<String>,
 }
 
+/// What decides an instance's health, apart from itself.
+#[derive(Clone, Copy, Debug)]
+struct Surroundings {
+    guests: Guests,
+    is_cured: bool,
+    has_database: bool,
+}
+
 /// An observation of one instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
@@ -223,6 +231,8 @@ pub struct Cloud {
     specs: BTreeMap<LeaseToken, Rc<FleetSpec>>,
     /// No version fails late any more, so that fleets can converge.
     pub is_cured: bool,
+    /// The fleet whose instances all fail their checks.
+    pub without_database: Option<FleetName>,
 }
 
 /// The name under which the cloud keeps a fleet's instances.
@@ -241,6 +251,7 @@ impl Cloud {
             made: 0,
             specs: BTreeMap::new(),
             is_cured: false,
+            without_database: None,
             buried: BTreeSet::new(),
             effects: Vec::new(),
             rng,
@@ -297,19 +308,22 @@ impl Cloud {
         &self.effects
     }
 
-    fn view(
-        (guests, is_cured): (Guests, bool),
-        name: &InstanceName,
-        instance: &Instance,
-        now: Micros,
-    ) -> Seen {
+    fn surroundings(&self, fleet: &FleetName) -> Surroundings {
+        Surroundings {
+            guests: self.guests,
+            is_cured: self.is_cured,
+            has_database: self.without_database.as_ref() != Some(fleet),
+        }
+    }
+
+    fn view(around: Surroundings, name: &InstanceName, instance: &Instance, now: Micros) -> Seen {
         let running_since = match instance.phase {
             Phase::Creating { until } if until <= now => Some(until),
             _ => None,
         };
         let can_start = match &instance.release {
             Some(release) => !release.env.values().any(|value| value.ends_with(FATAL)),
-            None => guests == Guests::Absent,
+            None => around.guests == Guests::Absent,
         };
         let quality = instance.quality;
         let start = if quality == Quality::Slow {
@@ -317,7 +331,8 @@ impl Cloud {
         } else {
             HEALTHY_AFTER
         };
-        let is_late = !is_cured && running_since.is_some_and(|since| since + FAILS_AFTER <= now);
+        let is_late =
+            !around.is_cured && running_since.is_some_and(|since| since + FAILS_AFTER <= now);
         let check = instance
             .spec
             .as_ref()
@@ -332,6 +347,7 @@ impl Cloud {
         let up = can_start
             && !is_broken
             && !instance.is_hung
+            && around.has_database
             && running_since.is_some_and(|since| since + start <= now);
         Seen {
             name: name.clone(),
@@ -354,21 +370,14 @@ impl Cloud {
         self.instances
             .iter()
             .filter(|((of, _), _)| *of == cloud_name(fleet))
-            .map(|((_, name), instance)| {
-                Cloud::view((self.guests, self.is_cured), name, instance, now)
-            })
+            .map(|((_, name), instance)| Cloud::view(self.surroundings(fleet), name, instance, now))
             .collect()
     }
 
     /// One instance as it is now.
     pub fn instance(&self, fleet: &FleetName, name: &InstanceName, now: Micros) -> Option<Seen> {
         let instance = self.instances.get(&(cloud_name(fleet), name.clone()))?;
-        Some(Cloud::view(
-            (self.guests, self.is_cured),
-            name,
-            instance,
-            now,
-        ))
+        Some(Cloud::view(self.surroundings(fleet), name, instance, now))
     }
 
     /// Executes a call.
@@ -377,6 +386,7 @@ impl Cloud {
     /// [`Refusal`]; nothing changed.
     pub fn execute(&mut self, call: &Call, now: Micros) -> Result<Seen, Refusal> {
         let key = (cloud_name(&call.fleet), call.instance.clone());
+        let around = self.surroundings(&call.fleet);
         let boot = now + self.rng.range(50, 400) * MS;
         let drained = now + self.rng.range(10, 600) * MS;
         let Some(instance) = self.instances.get_mut(&key) else {
@@ -399,18 +409,13 @@ impl Cloud {
                 replaced: 0,
                 operations: VecDeque::from([call.operation.clone()]),
             };
-            let seen = Cloud::view((self.guests, self.is_cured), &call.instance, &instance, now);
+            let seen = Cloud::view(around, &call.instance, &instance, now);
             self.instances.insert(key, instance);
             self.record_effect(call, now);
             return Ok(seen);
         };
         if instance.operations.contains(&call.operation) {
-            return Ok(Cloud::view(
-                (self.guests, self.is_cured),
-                &call.instance,
-                instance,
-                now,
-            ));
+            return Ok(Cloud::view(around, &call.instance, instance, now));
         }
         if matches!(call.verb, Verb::Create(..))
             || call.if_match.is_some_and(|etag| etag != instance.etag)
@@ -437,7 +442,7 @@ impl Cloud {
             instance.operations.pop_front();
         }
         instance.operations.push_back(call.operation.clone());
-        let seen = Cloud::view((self.guests, self.is_cured), &call.instance, instance, now);
+        let seen = Cloud::view(around, &call.instance, instance, now);
         if call.verb == Verb::Delete
             && let Some(gone) = self.instances.remove(&key)
         {
@@ -485,7 +490,7 @@ impl Cloud {
             .instances
             .iter()
             .filter(|((fleet, name), instance)| {
-                of(fleet) && Cloud::view((self.guests, self.is_cured), name, instance, now).running
+                of(fleet) && Cloud::view(self.surroundings(fleet), name, instance, now).running
             })
             .map(|(key, _)| key.clone())
             .collect();

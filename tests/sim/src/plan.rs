@@ -195,6 +195,11 @@ impl Plan {
         self.is_mixed() && Rng::new(self.seed).fork("outbox").chance(500)
     }
 
+    /// Whether a fleet has a lasting outage at the end.
+    pub fn loses_database(&self) -> bool {
+        self.is_mixed() && Rng::new(self.seed).fork("database").chance(500)
+    }
+
     /// Whether pipelines have `app`, and fleets have settings and secrets.
     pub fn has_releases(&self) -> bool {
         self.has_user() || (self.is_mixed() && Rng::new(self.seed).fork("releases").chance(600))

@@ -11,6 +11,7 @@ mod keeping;
 mod leader_bugs;
 mod operator;
 mod oracle;
+mod outage;
 mod outbox;
 mod pull_requests;
 mod reception;
@@ -78,6 +79,7 @@ pub struct World {
     pub deliveries: outbox::Deliveries,
     pub operator: Operator,
     restore: restore::RestoreStep,
+    outage: Option<outage::DatabaseOutage>,
     pub oracle: Oracle,
     pub checks: Checks,
     pub coverage: Coverage,
@@ -156,6 +158,7 @@ impl World {
             deliveries: outbox::Deliveries::default(),
             operator: Operator::new(root.fork("operator")),
             restore: restore::RestoreStep::Save,
+            outage: None,
             oracle: Oracle::default(),
             checks: Checks::default(),
             coverage: Coverage::default(),
@@ -184,14 +187,10 @@ impl World {
         for client in 0..self.clients.len() {
             self.wake_client_at(client, 100 * MS);
         }
-        self.queue.put(
-            2 * SECOND,
-            if self.plan.has_user() {
-                Event::Visit
-            } else {
-                Event::Fault
-            },
-        );
+        self.queue.put(2 * SECOND, Event::Visit);
+        if !self.plan.has_user() {
+            self.queue.put(2 * SECOND, Event::Fault);
+        }
         if self.plan.restores() {
             self.schedule_restore_step(10, 55);
         }
@@ -342,24 +341,33 @@ impl World {
     }
 
     fn visit_fleets(&mut self) {
-        let wrong = self
-            .checks
-            .promises
-            .visit(self.oracle.ledger(), &self.cloud, self.now);
-        self.record_violation(wrong);
+        let ledger = self.oracle.ledger();
+        self.checks.incidents.visit(ledger, &self.cloud, self.now);
+        if self.plan.has_user() {
+            let wrong = self.checks.promises.visit(ledger, &self.cloud, self.now);
+            self.record_violation(wrong);
+        }
     }
 
     fn on_check(&mut self) {
-        let unrest = ending::check_converged(self);
-        match unrest {
-            None if self.now >= AT_LEAST => self.done = true,
+        self.queue.put(self.now + CHECK, Event::Check);
+        if let Some(mut outage) = self.outage.take() {
+            self.done = self.follow_outage(&mut outage);
+            self.outage = Some(outage);
+            return;
+        }
+        match ending::check_converged(self) {
+            None if self.now >= AT_LEAST => {
+                self.outage = self.begin_outage();
+                self.done = self.outage.is_none();
+            }
             Some(why) if self.now > self.plan.heal_at + PATIENCE => {
                 let at = self.plan.heal_at / SECOND;
                 self.describe();
                 self.violate(format!("healed since second {at}, and still {why}"));
                 self.done = true;
             }
-            _ => self.queue.put(self.now + CHECK, Event::Check),
+            _ => {}
         }
     }
 

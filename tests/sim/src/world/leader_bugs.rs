@@ -1,7 +1,9 @@
 //! Planted bugs in the leader's decisions: proposals and orders that the real one does not make.
 
 use oast_ledger::rollout::instance_names;
-use oast_ledger::state::{Command, Ledger, RunningVersions};
+use oast_ledger::state::{
+    Command, FaultReport, FleetFault, FleetRecord, IncidentChange, Ledger, RunningVersions,
+};
 use oast_model::fleet::{ObservedFleet, VersionRef};
 use oast_model::names::FleetName;
 use oast_model::task::{BatchAction, WorkOrder};
@@ -22,6 +24,16 @@ pub(super) fn extra_decision(
             .find(|version| unused.contains(version))
             .map(expiry_of);
     }
+    let serving = seen.instances.iter().filter(|one| one.available()).count();
+    let has_failed = fleet.incidents.severity().is_some();
+    if planted(Bug::HastyAlarm) && fleet.good.is_some() && !has_failed {
+        let total = fleet.total();
+        let fault = FleetFault::OutOfService { serving: 0, total };
+        return (serving < total as usize).then(|| incident_of(fleet, Some(fault)));
+    }
+    if planted(Bug::HastyRecovery) && has_failed && serving > 0 {
+        return Some(incident_of(fleet, None));
+    }
     if planted(Bug::ExpiredNewest) {
         let image = ledger.images().get(&fleet.spec.channel.image)?;
         let newest = &ledger
@@ -39,6 +51,11 @@ pub(super) fn extra_decision(
 
 /// Alters one of the reconciler's decisions as a buggy leader would.
 pub(super) fn alter_decision(ledger: &Ledger, command: &mut Command) {
+    if planted(Bug::SilentOutage)
+        && let Command::RecordIncidents { changes } = command
+    {
+        changes.retain(|change| change.report.is_none());
+    }
     if planted(Bug::UnprovenScaleOut)
         && let Command::BeginBatch(begin) = command
         && matches!(
@@ -71,6 +88,17 @@ pub(super) fn alter_order(ledger: &Ledger, work: &mut WorkOrder) {
         && !order.instances.is_empty()
     {
         order.instances.extend(instance_names(fleet));
+    }
+}
+
+fn incident_of(fleet: &FleetRecord, fault: Option<FleetFault>) -> Command {
+    let change = IncidentChange {
+        fleet: fleet.spec.name.clone(),
+        report: fault.map(FaultReport::from),
+        lasted_ms: 0,
+    };
+    Command::RecordIncidents {
+        changes: vec![change],
     }
 }
 

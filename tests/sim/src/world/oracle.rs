@@ -282,6 +282,9 @@ impl World {
         let ledger = self.oracle.ledger();
         let wrong = self.checks.commands.applied(ledger, request, applied);
         self.record_violation(wrong);
+        let is_calm = self.plan.has_user();
+        let wrong = self.checks.incidents.applied(request, applied, is_calm);
+        self.record_violation(wrong);
         self.follow_restore(request, applied);
         if let Some(remote) = self.remotes.get(&0).filter(|_| self.plan.has_user()) {
             let outside = Outside {
