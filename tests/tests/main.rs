@@ -22,6 +22,7 @@ mod garbage;
 mod git;
 mod gitea;
 mod hosted_git;
+mod incidents;
 mod install;
 mod leftovers;
 mod members;

@@ -1,6 +1,7 @@
 """A small service with a database: `web`, `queue`, `migrate` and `prune`.
 
-The variable FAULT makes `web` misbehave: `crash`, `errors`, `leak` or `slow`. HEALTH moves its health path.
+The variable FAULT makes `web` misbehave: `crash`, `errors`, `tenth`, `leak` or `slow`. HEALTH moves its health path.
+QUERY is a statement that each page runs.
 """
 
 import collections
@@ -11,6 +12,7 @@ import signal
 import sys
 import threading
 import time
+import traceback
 import urllib.parse
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -96,6 +98,15 @@ class Shop(BaseHTTPRequestHandler):
                 execute("SELECT count(*) FROM orders")
             except psycopg2.Error as error:
                 return 503, str(error)
+        if path == "/" and "QUERY" in os.environ:
+            try:
+                execute(os.environ["QUERY"])
+            except psycopg2.Error:
+                traceback.print_exc()
+                return 500, "no database"
+        if path == "/" and FAULT == "tenth" and sum(self.answers.values()) % 10 == 9:
+            print("ERROR no price in", os.environ["DATABASE_URL"], flush=True)
+            return 500, "no price"
         if path == "/log":
             print(query, os.environ["DATABASE_URL"], flush=True)
         if path == "/work":

@@ -1,0 +1,166 @@
+//! Three fleets of a real service fail in three ways, and a real mail server gets one message about
+//! each failure and each recovery.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use oast_tests::database::{self, DatabaseServer};
+use oast_tests::farm::Plan;
+use oast_tests::mailpit::{Mailpit, ReceivedMail};
+use oast_tests::need;
+use oast_tests::ports::Ports;
+use oast_tests::traffic::Traffic;
+use oast_tests::wait::{seen, until};
+use serde_json::json;
+
+use crate::services::shop::{FLEETS, PRODUCTION, QUEUE, STAGING, Shop, ShopSite, expect};
+use crate::services::story::SECRET_MARK;
+
+/// A recovery is announced two minutes after the last failed request.
+const LIMIT: Duration = Duration::from_secs(400);
+const TEAM: &str = "apiVersion: oast/v1
+kind: Team
+name: demo
+spec:
+  notifications: [{ name: on-call, email: { secret: on-call }, events: [failure, recovery] }]
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_failure_and_recovery_reaches_a_person_once() -> Result<()> {
+    let test = "each_failure_and_recovery_reaches_a_person_once";
+    let oast = need::oast(test).filter(|_| database::have_postgres(test));
+    let (Some(oast), Some(mail)) = (oast, Mailpit::start(test)?) else {
+        return Ok(());
+    };
+    let ports = Ports::block()?;
+    let database = DatabaseServer::postgres(ports.at(0))?;
+    let farm = Plan::new(&oast)
+        .members(1)
+        .member_extra(&mail.config_toml())
+        .shared_base()
+        .worker(&["source", "bake", "test", "publish", "batch"])
+        .cloud()
+        .cloud_extra(&format!("permit.connect = [\"{}\"]\n", ports.at(0)))
+        .start()
+        .await?;
+    farm.newest_version().await?;
+    farm.apply(TEAM).await?;
+    let site = ShopSite {
+        provider: "provider: local".to_owned(),
+        local: json!({"connect": {"5432": ports.at(0)}}),
+        listen: Some([ports.at(1), ports.at(2)]),
+        ..ShopSite::default()
+    };
+    let shop = Shop::new(&farm, &database, site)?;
+    farm.explain(play(&shop, &mail).await)?;
+    farm.finish().await
+}
+
+async fn message(mail: &Mailpit, title: &str) -> Result<ReceivedMail> {
+    until(title, LIMIT, async || {
+        let all = mail.messages()?;
+        let found = all.iter().find(|one| one.subject.contains(title));
+        Ok(seen(found.cloned(), format!("{all:?}")))
+    })
+    .await
+}
+
+fn allow_login(shop: &Shop<'_>, fleet: &str, is_allowed: bool) -> Result<()> {
+    let right = if is_allowed { "LOGIN" } else { "NOLOGIN" };
+    let statement = format!("ALTER ROLE \"{fleet}\" {right}");
+    shop.database.sql(&statement).map(drop)
+}
+
+async fn deploy(shop: &Shop<'_>) -> Result<()> {
+    let address = shop.cli.clone().typed("on-call@example.com");
+    address.good(&["secret", "set", "on-call", "--team", "demo"])?;
+    for fleet in FLEETS {
+        shop.database
+            .sql(&format!("CREATE ROLE \"{fleet}\" SUPERUSER LOGIN"))?;
+        let declared = shop.change(fleet, |keys| {
+            if fleet != QUEUE {
+                keys["metrics"] = json!({"port": 3000});
+            }
+            if fleet == PRODUCTION {
+                keys["settings"]["env"]["QUERY"] = json!("SELECT 1");
+            }
+        })?;
+        ensure!(declared.code == 0, "{}", declared.said());
+        shop.set_password(fleet, &format!("{SECRET_MARK}{fleet}"))?;
+    }
+    shop.oast("run").map(drop)
+}
+
+async fn play(shop: &Shop<'_>, mail: &Mailpit) -> Result<()> {
+    deploy(shop).await?;
+    let [staging, production] = shop.site.listen.context("two addresses")?;
+    let visit = |address: std::net::SocketAddr| Traffic::begin(&address.to_string(), "/", 16);
+
+    // The health checks keep passing throughout.
+    let _visitors = visit(production);
+    let began = Instant::now();
+    allow_login(shop, PRODUCTION, false)?;
+    let refused = message(mail, &format!("Failing: fleet {PRODUCTION}")).await?;
+    println!("from the outage to its message: {:.1?}", began.elapsed());
+    let cause = "is not permitted to log in";
+    expect(&refused.text, &[cause, &format!("/fleets/{PRODUCTION}")])?;
+    expect(&shop.oast("status")?, &["failing", cause])?;
+    allow_login(shop, PRODUCTION, true)?;
+
+    allow_login(shop, QUEUE, false)?;
+    shop.change(QUEUE, |keys| {
+        keys["jobs"] = json!([{"command": "prune", "cron": "* * * * *"}]);
+    })?;
+    let (phase, shown) = shop
+        .roll_out(STAGING, |keys| {
+            keys["settings"]["env"]["FAULT"] = json!("tenth")
+        })
+        .await?;
+    ensure!(phase == "succeeded", "{shown}");
+    let _testers = visit(staging);
+    let faulty = message(mail, &format!("Failing: fleet {STAGING}")).await?;
+    let (line, rollback) = (
+        "ERROR no price in ***",
+        format!("rollout rollback {STAGING}"),
+    );
+    expect(&faulty.text, &[line, "Settings: adds env.FAULT", &rollback])?;
+    shop.oast(&format!("{rollback} --yes"))?;
+
+    let job = format!("prune on fleet {QUEUE}");
+    expect(
+        &message(mail, &format!("Job failed: {job}")).await?.text,
+        &[cause],
+    )?;
+    allow_login(shop, QUEUE, true)?;
+    shop.oast(&format!("fleet run {QUEUE} prune"))?;
+    message(mail, &format!("Recovered: job {job}")).await?;
+
+    for (fleet, cause) in [(PRODUCTION, cause), (STAGING, line)] {
+        let shown = until("the recovery", LIMIT, async || {
+            let shown = shop.oast(&format!("fleet show {fleet}"))?;
+            Ok(seen(
+                shown.contains("recovered").then(|| shown.clone()),
+                shown,
+            ))
+        });
+        expect(&shown.await?, &["healthy", cause])?;
+    }
+    // Fleets that recover at about the same time share a message.
+    let all = until("both recoveries", LIMIT, async || {
+        let all = mail.messages()?;
+        let is_told = |fleet: &&str| {
+            let mut recoveries = all
+                .iter()
+                .filter(|it| it.subject.contains("Recovered: fleet"));
+            recoveries.any(|it| it.text.contains(fleet) || it.subject.contains(fleet))
+        };
+        let is_complete = [PRODUCTION, STAGING].iter().all(is_told);
+        Ok(seen(is_complete.then(|| all.clone()), format!("{all:?}")))
+    })
+    .await?;
+    let failures = all.iter().filter(|it| !it.subject.contains("Recovered"));
+    let text = format!("{all:#?}");
+    ensure!(failures.count() == 3 && all.len() <= 6, "{text}");
+    ensure!(!text.contains(SECRET_MARK), "{text}");
+    Ok(())
+}
