@@ -251,16 +251,17 @@ fn miniflux_fetches_a_feed(hosts: &Hosts) -> Result<()> {
 
 /// Visitors keep their connections to Caddy open, and some of their requests are slow.
 fn under_load(hosts: &Hosts, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    // curl writes a status byte by byte, so each visitor needs its own file.
     let visitor = "while [ ! -e /tmp/stop ]; do
         curl -s -w '%{stderr}%{http_code}\\n' https://shop.example.com/$1{a,b,c} > /dev/null; sleep 0.1
-        done 2>> /tmp/statuses";
+        done 2>> /tmp/statuses.$$";
     hosts.write("op", "/root/visitor", visitor)?;
-    let start = "rm -f /tmp/stop /tmp/statuses
+    let start = "rm -f /tmp/stop /tmp/statuses.*
         systemd-run -u quick bash /root/visitor ''; systemd-run -u slow bash /root/visitor slow/";
     hosts.on("op", start)?;
     work()?;
     hosts.eventually("op", "touch /tmp/stop; ! systemctl is-active quick slow")?;
-    let counts = hosts.on("op", "sort /tmp/statuses | uniq -c")?;
+    let counts = hosts.on("op", "sort /tmp/statuses.* | uniq -c")?;
     println!("requests by status: {}", counts.trim());
     ensure!(
         counts.lines().count() == 1 && counts.trim().ends_with(" 200"),
