@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use oast_model::fleet::{InstanceView, ObservedFleet};
+use oast_model::ids::Seq;
 use oast_model::names::{FleetName, TeamName};
 use oast_model::resource::ProviderKind;
 use oast_model::time::Timestamp;
@@ -39,7 +40,7 @@ const ONE_MISSING_IN: usize = 10;
 const RECOVERY_WAIT: Duration = Duration::from_secs(60);
 const RECOVERY_DOUBLINGS_MAX: usize = 4;
 const HOUR: Duration = Duration::from_secs(60 * 60);
-/// A fleet whose own event is due within this time joins the same event of another fleet of its team.
+/// A fleet whose own event is due within this time joins a related event of another fleet of its team.
 const JOINING: Duration = Duration::from_secs(30);
 /// Characters of a provider's error, or of an instance's note.
 const TEXT_MAX: usize = 400;
@@ -67,7 +68,7 @@ enum ExaminedState {
     Well,
     /// A fault, and how long it must last.
     Faulty(FaultReport, Duration),
-    /// Nothing is wrong, but no instance shows that the fleet works.
+    /// Nothing is wrong, but no instance or request shows that the fleet works.
     Undecided,
 }
 
@@ -91,8 +92,33 @@ struct StateSpell {
 /// An event that is due, or will be if the fleet stays as it is.
 struct PendingEvent<'a> {
     team: &'a TeamName,
+    relation: EventRelation,
     remaining: Duration,
     change: IncidentChange,
+}
+
+/// What events have in common if they may have the same cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum EventRelation {
+    /// The state and the kind of the fault.
+    Failure(&'static str, u8),
+    /// The command that announced the failure.
+    Recovery(Option<Seq>),
+}
+
+impl EventRelation {
+    fn of(fleet: &FleetRecord, report: Option<&FaultReport>) -> EventRelation {
+        let Some(FaultReport { fault, .. }) = report else {
+            return EventRelation::Recovery(fleet.incidents.events.last().map(|it| it.announced));
+        };
+        let kind = match fault {
+            FleetFault::OutOfService { .. } | FleetFault::Unobserved(_) => 0,
+            FleetFault::Unreachable(_) | FleetFault::Requests { .. } => 1,
+            FleetFault::Exits { .. } => 2,
+            FleetFault::OutOfMemory { .. } => 3,
+        };
+        EventRelation::Failure(fault.state(), kind)
+    }
 }
 
 impl IncidentMonitor {
@@ -125,12 +151,11 @@ impl IncidentMonitor {
 
 /// The events that are due, with those that join them.
 fn due_together(mut pending: Vec<PendingEvent<'_>>) -> Vec<IncidentChange> {
-    fn group_of<'a>(event: &PendingEvent<'a>) -> (&'a TeamName, Option<&'static str>) {
-        let report = event.change.report.as_ref();
-        (event.team, report.map(|report| report.fault.state()))
+    fn group_of<'a>(event: &PendingEvent<'a>) -> (&'a TeamName, EventRelation) {
+        (event.team, event.relation)
     }
     let due = pending.iter().filter(|event| event.remaining.is_zero());
-    let due: BTreeSet<(&TeamName, Option<&str>)> = due.map(group_of).collect();
+    let due: BTreeSet<(&TeamName, EventRelation)> = due.map(group_of).collect();
     pending.retain(|event| event.remaining <= JOINING && due.contains(&group_of(event)));
     pending.sort_by_key(|event| (group_of(event), event.remaining));
     let first = pending.into_iter().take(INCIDENT_CHANGES_MAX);
@@ -176,6 +201,7 @@ impl FleetTrend {
         let lasted = now.saturating_sub(spell.first_seen);
         Some(PendingEvent {
             team: &fleet.spec.team,
+            relation: EventRelation::of(fleet, report.as_ref()),
             remaining,
             change: IncidentChange {
                 fleet: fleet.spec.name.clone(),
@@ -244,6 +270,7 @@ fn examine_fleet(
     match examination.missing_figures() {
         Some(missing) if missing.is_total => unobserved(&missing.reason, UNKNOWN_WAIT),
         _ if examination.serving().next().is_none() => ExaminedState::Undecided,
+        _ if examination.unproven_recovery().is_some() => ExaminedState::Undecided,
         _ => ExaminedState::Well,
     }
 }

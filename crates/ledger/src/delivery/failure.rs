@@ -62,7 +62,9 @@ fn incident_lines(
     let change = incident.change.as_ref();
     lines.extend(change.map(|change| change_line(change, incident)));
     lines.extend(commit);
-    let settings = change.iter().flat_map(|change| &change.settings);
+    // Without an earlier release, every setting would look new.
+    let compared = change.filter(|change| change.from.is_some());
+    let settings = compared.iter().flat_map(|change| &change.settings);
     let settings: Vec<String> = settings.map(ToString::to_string).collect();
     lines.extend((!settings.is_empty()).then(|| format!("Settings: {}", settings.join(", "))));
     if let Some(release) = &incident.way_back {
@@ -72,6 +74,8 @@ fn incident_lines(
     }
     let others: Vec<&str> = incident.others.iter().map(FleetName::as_str).collect();
     lines.extend((!others.is_empty()).then(|| format!("Other fleets: {}", others.join(", "))));
+    let reports = incident.others.iter().zip(&incident.other_reports);
+    lines.extend(reports.map(|(other, report)| format!("Problem of {other}: {report}")));
     lines
 }
 

@@ -15,6 +15,8 @@ const EXIT_MEMORY: Duration = Duration::from_secs(10 * 60);
 const ONE_FAILURE_IN: u64 = 20;
 /// Fewer failed requests prove nothing.
 const FAILURES_MIN: u64 = 5;
+/// For so long after an instance's start, its last scrape may be from before the service listened.
+const STARTING_MS: u64 = 60_000;
 
 /// A fleet as a provider that answers shows it.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +38,8 @@ pub struct MissingFigures {
     pub reason: String,
     /// It concerns all of them.
     pub is_total: bool,
+    /// It concerns only instances that have just started.
+    pub is_expected: bool,
 }
 
 /// Whether a service has exited more than once, and lately.
@@ -121,6 +125,7 @@ impl<'a> ExaminedFleet<'a> {
             return is_outdated.then(|| MissingFigures {
                 reason: "its worker does not report failed requests: upgrade it".to_owned(),
                 is_total: false,
+                is_expected: false,
             });
         };
         let count = self.serving().filter_map(gap).count();
@@ -128,9 +133,39 @@ impl<'a> ExaminedFleet<'a> {
             1 => String::new(),
             count => format!(" and {} more", count - 1),
         };
+        let is_starting = |view: &InstanceView| {
+            let report = view.guest.as_ref().filter(|it| it.unreachable.is_none());
+            let figures = report.and_then(|report| report.figures.as_ref());
+            figures.is_some_and(|figures| figures.uptime_ms < STARTING_MS)
+        };
         Some(MissingFigures {
             reason: format!("no figures from {name}{others}: {why}"),
             is_total: count == self.serving().count(),
+            is_expected: (self.serving()).all(|view| gap(view).is_none() || is_starting(view)),
+        })
+    }
+
+    /// Why a release that has failed requests cannot be said to work again. The failures also end when
+    /// its visitors leave.
+    pub fn unproven_recovery(&self) -> Option<String> {
+        let report = self.fleet.incidents.events.last()?.report.as_ref()?;
+        let FleetFault::Requests {
+            release,
+            failed,
+            total,
+        } = &report.fault
+        else {
+            return None;
+        };
+        let figures = self
+            .seen
+            .releases
+            .iter()
+            .find(|it| it.release == *release)?;
+        let counts = figures.recent_requests.filter(|_| figures.instances > 0)?;
+        let is_unproven = counts.errors.saturating_mul(ONE_FAILURE_IN) >= counts.total;
+        (is_unproven && failed_requests(figures).is_none()).then(|| {
+            format!("{release} has had too few requests since it failed {failed} of {total}")
         })
     }
 

@@ -306,11 +306,14 @@ fn instance_conditions(examination: &ExaminedFleet<'_>) -> Vec<StatusSummary> {
         conditions.push(StatusSummary::new("drifted", StatusLevel::Warning, reason));
     }
     if let Some(missing) = examination.missing_figures() {
-        conditions.push(StatusSummary::new(
-            "unknown",
-            StatusLevel::Warning,
-            missing.reason,
-        ));
+        let level = match missing.is_expected {
+            true => StatusLevel::Active,
+            false => StatusLevel::Warning,
+        };
+        conditions.push(StatusSummary::new("unknown", level, missing.reason));
+    }
+    if let Some(reason) = examination.unproven_recovery() {
+        conditions.push(StatusSummary::new("unknown", StatusLevel::Warning, reason));
     }
     conditions
 }

@@ -17,6 +17,9 @@ use crate::state::{
     ReleaseChange, RolloutPhase,
 };
 
+/// The further fleets whose problems a message describes.
+const OTHER_REPORTS_MAX: usize = 4;
+
 /// Announces what their teams have not been told about these fleets.
 pub(super) fn fleets_changed<'a>(
     ledger: &mut Ledger,
@@ -148,6 +151,7 @@ fn incident_notice(ledger: &Ledger, fleet: &FleetRecord, event: &IncidentEvent) 
         way_back: target.map(|target| ledger.rollback_revision(fleet, &target).of(&target)),
         change,
         others: Vec::new(),
+        other_reports: Vec::new(),
     };
     TeamNotice {
         subject,
@@ -184,6 +188,8 @@ fn announce_together(
         let (Some(fleet), Some(incident)) = (&notice.fleet, &mut notice.incident) else {
             continue;
         };
+        let reports = (wanted.clone()).map_while(|other| other.incident.as_ref()?.report.clone());
+        incident.other_reports = reports.take(OTHER_REPORTS_MAX).collect();
         let others = wanted.filter_map(|other| other.fleet.clone());
         incident.others = others.take(INCIDENT_CHANGES_MAX).collect();
         let topic = NoticeTopic::Incident(fleet.clone(), cx.seq);

@@ -206,6 +206,9 @@ pub struct IncidentNotice {
     pub way_back: Option<ReleaseRef>,
     /// Further fleets that are in the same state.
     pub others: Vec<FleetName>,
+    /// What is wrong with the first of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_reports: Vec<FaultReport>,
 }
 
 impl TeamNotice {

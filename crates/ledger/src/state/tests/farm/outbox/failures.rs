@@ -1,7 +1,8 @@
 //! A fleet's failure and recovery, from the observation to the status and the message.
 
 use oast_model::fleet::{
-    GuestReport, InstanceFigures, ReleaseFigures, RequestCounts, ServiceCondition, ServiceReport,
+    GuestReport, InstanceFigures, ObservedFleet, ReleaseFigures, RequestCounts, ServiceCondition,
+    ServiceReport,
 };
 use oast_model::task::{CommandEnd, FailedExit};
 
@@ -9,20 +10,22 @@ use super::*;
 use crate::monitor::{FleetSighting, IncidentMonitor};
 use crate::rollout::health_change;
 use crate::state::tests::rollouts::script::{self, prod};
-use crate::status::{self, StatusSummary};
+use crate::status::{self, StatusLevel, StatusSummary};
 
 const DOWN: &str = "Down: fleet web-prod";
 const FAILING: &str = "Failing: fleet web-prod";
 const RECOVERED: &str = "Recovered: fleet web-prod";
 const NOTHING: [&str; 0] = [];
 
-/// A farm whose leader examines its fleets every second. All of them show `world.seen`.
+/// A farm whose leader examines its fleets every second. They show `world.seen`.
 struct WatchedFarm {
     world: World,
     courier: Courier,
     monitor: IncidentMonitor,
     seconds: u64,
     has_watcher: bool,
+    /// What the fleet `api` shows instead.
+    of_api: Option<ObservedFleet>,
 }
 
 impl WatchedFarm {
@@ -39,6 +42,7 @@ impl WatchedFarm {
             monitor: IncidentMonitor::default(),
             seconds: 0,
             has_watcher: true,
+            of_api: None,
         }
     }
 
@@ -47,9 +51,12 @@ impl WatchedFarm {
             self.seconds += 1;
             self.world.now += Duration::from_secs(1);
             let (world, now) = (&self.world, Duration::from_secs(self.seconds));
-            let sighting = |_: &FleetRecord| match self.has_watcher {
-                true => FleetSighting::Fresh(&world.seen),
-                false => FleetSighting::Unwatched("no worker".to_owned()),
+            let sighting = |fleet: &FleetRecord| match (self.has_watcher, &self.of_api) {
+                (true, Some(seen)) if fleet.spec.name.as_str() == "api" => {
+                    FleetSighting::Fresh(seen)
+                }
+                (true, _) => FleetSighting::Fresh(&world.seen),
+                (false, _) => FleetSighting::Unwatched("no worker".to_owned()),
             };
             let changes = self
                 .monitor
@@ -219,6 +226,58 @@ fn failed_requests_make_a_fleet_failing_and_stop_its_healthy_time() {
 }
 
 #[test]
+fn a_release_that_failed_requests_recovers_only_by_answering_some() {
+    let mut farm = WatchedFarm::new();
+    farm.count_requests(30, 30);
+    farm.pass(60);
+    for (errors, total) in [(0, 0), (2, 2)] {
+        farm.count_requests(errors, total);
+        farm.pass(600);
+        let StatusSummary { state, reason, .. } = farm.status();
+        let expected = "web:2 has had too few requests since it failed 30 of 30";
+        assert_eq!((state, reason.as_str()), ("unknown", expected));
+    }
+    assert_eq!(farm.titles(), [FAILING]);
+    farm.count_requests(0, 1);
+    farm.pass(61);
+    assert_eq!(farm.titles(), [FAILING, RECOVERED]);
+    farm.count_requests(0, 0);
+    assert_eq!(farm.status().state, "healthy");
+}
+
+#[test]
+fn fleets_share_a_message_only_if_they_fail_alike_or_have_failed_together() {
+    let mut farm = WatchedFarm::new();
+    farm.copy_fleet("api");
+    let well = farm.world.seen.clone();
+    farm.count_requests(30, 300);
+    let failing = std::mem::replace(&mut farm.world.seen, well.clone());
+    let now = Some(farm.world.now);
+    farm.report(1, |report| report.services[0].oom_killed_at = now);
+    let killed = farm.world.seen.clone();
+    for (seconds, of_api, of_prod) in [
+        (5, &failing, &well),
+        (60, &failing, &killed),
+        (20, &well, &killed),
+        (90, &well, &well),
+    ] {
+        (farm.of_api, farm.world.seen) = (Some(of_api.clone()), of_prod.clone());
+        farm.pass(seconds);
+    }
+    let separate = [
+        "Failing: fleet api",
+        FAILING,
+        "Recovered: fleet api",
+        RECOVERED,
+    ];
+    assert_eq!(farm.titles(), separate);
+    (farm.of_api, farm.world.seen) = (None, failing);
+    farm.pass(11);
+    let other = "Other fleets: web-prod\nProblem of web-prod: web:2 failed 30 of 300 requests";
+    assert!(farm.last_text().contains(other), "{}", farm.last_text());
+}
+
+#[test]
 fn repeated_exits_and_one_kill_for_memory_count_for_ten_minutes() {
     for (restarts, last_exit, is_killed, expected) in [
         (1, "exit code 1", false, ""),
@@ -261,6 +320,14 @@ fn missing_figures_are_unknown_and_end_no_incident() {
     };
     farm.report(0, |it| it.figures = unread(Some(RequestCounts::default())));
     assert_eq!(farm.status().state, "healthy", "it has no counter yet");
+    for (uptime_ms, level) in [(5_000, StatusLevel::Active), (60_000, StatusLevel::Warning)] {
+        let figures = unread(None).map(|it| InstanceFigures { uptime_ms, ..it });
+        farm.report(0, |it| it.figures.clone_from(&figures));
+        assert_eq!(
+            (farm.status().state, farm.status().level),
+            ("unknown", level)
+        );
+    }
     farm.report(0, |it| it.unreachable = Some("timed out".to_owned()));
     assert_eq!(farm.status().state, "unknown");
     assert_eq!(farm.status().reason, "no figures from a-0: timed out");
