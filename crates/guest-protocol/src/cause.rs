@@ -83,13 +83,18 @@ pub fn journal_error_line<'a>(messages: impl IntoIterator<Item = (u8, &'a str)>)
     Some(with_continuation(&lines[at], &lines[at + 1..]))
 }
 
-/// Removes colors, and what a carriage return has overwritten.
+/// Removes colors, titles, links, and what a carriage return has overwritten.
 fn strip_terminal_codes(line: &str) -> String {
     let line = line.trim_end().rsplit('\r').next().unwrap_or_default();
-    let mut parts = line.split("\u{1b}[");
+    let mut parts = line.split('\u{1b}');
     let mut text = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let rest = part.split_once(|c: char| c.is_ascii_alphabetic());
+        let rest = match part.chars().next() {
+            Some('[') => part.split_once(|c: char| c.is_ascii_alphabetic()),
+            // This ends with a bell, or with the next escape and a backslash.
+            Some(']') => part.split_once('\u{7}'),
+            _ => part.split_once(|_: char| true),
+        };
         text.push_str(rest.map_or("", |(_, rest)| rest));
     }
     text

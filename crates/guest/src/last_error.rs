@@ -57,7 +57,11 @@ mod tests {
         let access = r#"10.0.0.1 - "GET /cart HTTP/1.1" 500 12"#;
         let mut last = LastError::default();
         assert_eq!(last.text(0, &mask), None);
-        last.record(10, 6, b"\x1b[31mKeyError\x1b[0m: walnut-7".to_vec());
+        last.record(
+            10,
+            6,
+            b"\x1b]0;title\x07\x1b[31mKeyError\x1b]8;;\x1b\\: walnut-7".to_vec(),
+        );
         last.record(20, 6, access.into());
         assert_eq!(last.text(30, &mask).unwrap(), "KeyError: ***");
         assert_eq!(last.text(10 + RECENT_MS, &mask), None);
