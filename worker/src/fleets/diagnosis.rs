@@ -12,6 +12,7 @@ mod inventory;
 mod logs;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use oast_daemon::clock::{SharedClock, with_timeout};
@@ -37,6 +38,9 @@ pub(crate) use logs::{fleet_line, truncate_with_mark};
 
 /// Maximum concurrent calls of each kind.
 const CALLS_MAX: usize = 32;
+/// How long a call waits for the first observation of a watch, and how often it looks.
+const WATCH_PATIENCE: Duration = Duration::from_secs(5);
+const WATCH_POLL: Duration = Duration::from_millis(50);
 
 /// Serves calls. Clones share the same service.
 #[derive(Clone, Debug)]
@@ -118,7 +122,27 @@ impl DiagnosisService {
             });
     }
 
+    /// Whether this worker knows the fleet's instances. A watch starts again when its team is renamed,
+    /// while the leader still has the last observation.
+    async fn knows_instances(&self, fleet: &str) -> bool {
+        let waiting = async {
+            while !self
+                .observer
+                .streams_of(fleet)
+                .is_some_and(|it| it.is_known())
+            {
+                self.clock.sleep(WATCH_POLL).await;
+            }
+        };
+        with_timeout(&*self.clock, WATCH_PATIENCE, waiting)
+            .await
+            .is_ok()
+    }
+
     async fn logs(&self, request: &v1::TailFleetLogsRequest, call: &mut LeaderCall) -> Up {
+        if !self.knows_instances(&request.fleet).await {
+            return Up::Moved(true);
+        }
         let journals = WatchedJournals {
             observer: &self.observer,
             fleet: &request.fleet,
@@ -132,6 +156,9 @@ impl DiagnosisService {
     }
 
     async fn exec(&self, request: &v1::ExecRequest, call: &mut LeaderCall) -> Up {
+        if !self.knows_instances(&request.fleet).await {
+            return Up::Failed("its worker does not know its state yet: try again".to_owned());
+        }
         let Some((daemons, machine)) =
             find_running_instance(&self.observer, &request.fleet, &request.instance)
         else {

@@ -55,6 +55,8 @@ struct StreamContext {
 
 #[derive(Debug, Default)]
 struct StreamTable {
+    /// An observation has arrived, so `streams` is complete.
+    is_known: bool,
     probes: Option<GuestProbes>,
     streams: BTreeMap<InstanceName, InstanceStream>,
 }
@@ -134,6 +136,11 @@ impl StatusStreams {
         .collect()
     }
 
+    /// Whether it knows which instances run.
+    pub(crate) fn is_known(&self) -> bool {
+        lock_ignoring_poison(&self.state).is_known
+    }
+
     /// The number of streams.
     pub(crate) fn count(&self) -> u32 {
         u32::try_from(lock_ignoring_poison(&self.state).streams.len()).unwrap_or(u32::MAX)
@@ -146,6 +153,7 @@ impl StatusStreams {
                 && version_of(&instance.image).is_some_and(|runs| watch.daemons.contains(&runs))
         };
         let mut table = lock_ignoring_poison(&self.state);
+        table.is_known = true;
         let mut old = std::mem::take(&mut table.streams);
         if watch.daemons.is_empty() {
             return;
