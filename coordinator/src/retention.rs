@@ -30,7 +30,7 @@ use tracing::{info, warn};
 use crate::ledger_client::{FarmView, LedgerClient};
 use crate::state_machine::ArchivedRecord;
 
-/// How long the evidence of failed instances and the logs of repairs are kept.
+/// How long the evidence and log tails of instances, and the logs of repairs, are kept.
 const EVIDENCE_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 pub mod artifacts;
 
@@ -218,7 +218,10 @@ impl HistoryPruner {
     async fn prune_evidence(&self) {
         let store = self.store.clone();
         let before = self.clock.wall().as_millis().saturating_sub(EVIDENCE_MS);
-        let pruning = move || store.prune_evidence(before);
+        let pruning = move || {
+            let evidence = store.prune_evidence(before);
+            store.prune_tails(before).and(evidence)
+        };
         let pruned = self
             .farm
             .store()

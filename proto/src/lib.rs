@@ -17,6 +17,7 @@ pub mod bake_keys;
 pub mod codec;
 pub mod commits;
 pub mod fault;
+pub mod fleet_logs;
 pub mod insights;
 pub mod release;
 mod unary;

@@ -125,6 +125,10 @@ async fn play(shop: &Shop<'_>, mail: &Mailpit) -> Result<()> {
     );
     expect(&faulty.text, &[line, "Settings: adds env.FAULT", &rollback])?;
     shop.oast(&format!("{rollback} --yes"))?;
+    let logged = shop.oast(&format!("fleet logs {STAGING} --search price -o jsonl"))?;
+    let is_stored = |it: &str| it.contains(line) && it.contains(r#""stored":true"#);
+    let stored = logged.lines().filter(|it| is_stored(it)).count();
+    ensure!(stored >= 5 && !logged.contains(SECRET_MARK), "{logged}");
 
     let job = format!("prune on fleet {QUEUE}");
     expect(
@@ -162,5 +166,12 @@ async fn play(shop: &Shop<'_>, mail: &Mailpit) -> Result<()> {
     let text = format!("{all:#?}");
     ensure!(failures.count() == 3 && all.len() <= 6, "{text}");
     ensure!(!text.contains(SECRET_MARK), "{text}");
-    Ok(())
+
+    // A rename restarts the fleet's watch, and its stored lines carry the former name.
+    shop.oast("team rename demo store --yes")?;
+    shop.oast(&format!("fleet exec {STAGING} -n -- true"))?;
+    expect(
+        &shop.oast(&format!("fleet logs {STAGING} --search price"))?,
+        &[line],
+    )
 }

@@ -15,6 +15,7 @@
 pub mod evidence;
 pub mod log;
 mod proof;
+pub mod tails;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -185,6 +186,8 @@ pub struct TaskAttempt {
     pub commit: Arc<OnceLock<CommitSummary>>,
     /// Stores the evidence of failed instances. A standalone attempt has none.
     pub evidence: Option<evidence::EvidenceWriter>,
+    /// Stores the last log lines of replaced instances. A standalone attempt has none.
+    pub tails: Option<tails::TailWriter>,
     outbox: Arc<ReportOutbox>,
     prover: PossessionProver,
 }
@@ -219,6 +222,7 @@ impl TaskAttempt {
             farm: None,
             commit: Arc::default(),
             evidence: None,
+            tails: None,
             outbox: Arc::default(),
             prover: PossessionProver::default(),
         }
@@ -498,6 +502,11 @@ impl TaskRunner {
                 options.clock.clone(),
                 options.tasks.clone(),
                 self.inner.evidence.clone(),
+            )),
+            tails: Some(tails::TailWriter::new(
+                options.store.clone(),
+                options.clock.clone(),
+                options.tasks.clone(),
             )),
             outbox: options.outbox.clone(),
         };

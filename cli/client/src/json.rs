@@ -212,7 +212,7 @@ shapes! {
     }
     FleetLogLine {
         at_us: u64, instance: String, release: String, unit: String, text: String, error: bool,
-        system: bool,
+        system: bool, stored: bool,
     }
     FleetLogNotice { kind: String, text: String, dropped: u64 }
     FleetUsage { fleet: String, releases: Vec<ReleaseUsage>, instances: Vec<InstanceUsage> }

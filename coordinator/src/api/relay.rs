@@ -82,11 +82,15 @@ pub(super) async fn relay_session<T>(
                 return Ok(());
             }
         }
-        let message = format!("the connection to {worker} was lost");
-        Err(status::with_reason(Code::Unavailable, "NO_WORKER", message))
+        Err(lost_worker_error(&worker))
     };
     tokio::select! {
         () = down => Ok(()),
         ended = up => ended,
     }
+}
+
+pub(super) fn lost_worker_error(worker: &str) -> Status {
+    let message = format!("the connection to {worker} was lost");
+    status::with_reason(Code::Unavailable, "NO_WORKER", message)
 }

@@ -33,6 +33,7 @@ mod object;
 mod parallel;
 mod remote;
 mod store;
+mod tails;
 mod tree;
 
 pub use backend::{
@@ -61,6 +62,7 @@ pub use store::{
     ArtifactStore, CollectionGuard, CollectionStats, LocalSpace, PurgeStats, ReadWrapper,
     ReplacedBackend, StoreError, StoreObject, SweepStats, find_addresses,
 };
+pub use tails::{TAIL_BYTES_PER_BATCH, TailSegment};
 pub use tree::{
     EntryKind, FileSource, InvalidPath, SourceFile, SourceTree, TreeEntry, TreeError, normal_path,
 };

@@ -291,6 +291,8 @@ async fn queue_worker(shop: &Shop<'_>) -> Result<()> {
     shop.oast(&format!("fleet restart {QUEUE} --yes"))?;
     let order = shop.database.sql("SELECT state, worker FROM orders")?;
     ensure!(order == "done|shop-queue shop:3", "{order}");
+    let log = shop.oast(&format!("fleet logs {QUEUE} -o jsonl"))?;
+    expect(&log, &[r#""stored":true"#, r#""stored":false"#])?;
     shop.database
         .sql("INSERT INTO orders (seconds) VALUES (0)")?;
     shop.until_rows("SELECT count(*) FROM orders WHERE state = 'done'", "2")

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! sets ensured, image prefetched
-//!   each instance, in parallel:  observe -> [drain -> stop services -> reimage | create | restart]
+//!   each instance, in parallel:  observe -> [drain -> stop -> store the log -> reimage | create | restart]
 //!                  -> deliver the release -> healthy -> probe gates directly -> undrain -> serving
 //! ```
 //!
@@ -228,6 +228,9 @@ impl BatchContext<'_> {
             doing.push(InstanceReplacement::new(&self, name, place).run().boxed());
         }
         let results = join_all(doing).await;
+        if let Some(tails) = &self.attempt.tails {
+            tails.close().await;
+        }
         let mut output = BatchOutput {
             instances: Vec::new(),
             readings: Vec::new(),

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! logs, exec   member -> leader -> the worker that watches the fleet -> guest daemons
+//! stored logs  member -> leader -> artifact store
 //! usage        member -> the leader's observation
 //! evidence     any member -> artifact store
 //! ```

@@ -1,6 +1,7 @@
 //! Logs, commands, usage and pages through a follower. The test plays the worker.
 
 use futures_util::StreamExt as _;
+use oast_artifacts::{LogStream, SegmentKey};
 use oast_ledger::state::{Command, VERSION};
 use oast_model::fleet::{GuestReport, InstanceState, InstanceView, ObservedFleet, ServiceReport};
 use oast_proto::v1;
@@ -10,6 +11,7 @@ use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::open_shell::Diagnosis as Order;
 use oast_proto::worker::v1::shell_from_worker::Message as Up;
 use oast_proto::worker::v1::shell_to_worker::Message as Down;
+use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
@@ -24,12 +26,13 @@ pub(super) fn scripted_worker(order: Order) -> ShellEnd {
     let messages = match order {
         Order::Logs(asked) => {
             let line = v1::FleetLogLine {
+                at_us: 1_000,
                 text: format!("<b>{}</b> {:?}", asked.fleet, asked.tail),
                 ..v1::FleetLogLine::default()
             };
             let lines = v1::FleetLogLines {
                 lines: vec![line],
-                notices: Vec::new(),
+                ..v1::FleetLogLines::default()
             };
             futures_util::stream::iter([Up::Lines(lines), Up::Exit(0)]).boxed()
         }
@@ -192,4 +195,67 @@ async fn a_follower_serves_logs_usage_pages_and_audited_commands() {
     assert!(page.contains("/fleets/web-prod/instances/a-1") && page.contains("OOM kills"));
     let absent = http(follower, "GET", "/fleets/web-prod/instances/a-7", &[], "").await;
     assert_eq!(absent.0, 404);
+}
+
+/// Stores what a batch does, with a torn document at the end.
+fn store_tails(member: &Member, tails: &[(&str, &str)]) {
+    let key = SegmentKey::of_tails("web-prod", member.farm.view().seq().as_u64());
+    let mut log = member.artifacts.write_log(&key).unwrap();
+    for (team, instance) in tails {
+        let tail = wire::InstanceLogTail {
+            team: (*team).to_owned(),
+            instance: (*instance).to_owned(),
+            release: "web:1".to_owned(),
+            lines: vec![v1::FleetLogLine {
+                unit: "retired".to_owned(),
+                text: format!("<i>last words of {instance}"),
+                ..v1::FleetLogLine::default()
+            }],
+            ..wire::InstanceLogTail::default()
+        };
+        let bytes = tail.encode_length_delimited_to_vec();
+        log.append(1, 0, LogStream::Stdout, &bytes).unwrap();
+    }
+    log.append(1, 0, LogStream::Stdout, &[90, 10]).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_lines_of_a_deleted_instance_are_read_and_shown_to_its_team_alone() {
+    let member = Member::with_two_teams().await;
+    member.apply(FLEET).await.unwrap();
+    let pipeline = format!("{PIPELINE}app: {{ services: {{ queue: {{ command: work }} }} }}\n");
+    publish_pipeline(&member, 'a', b"disk", &pipeline).await;
+    *member.eye.seen.lock().unwrap() = Some(ObservedFleet {
+        instances: vec![instance("a-0", None)],
+        ..ObservedFleet::default()
+    });
+    let view = member.farm.view();
+    let team = view.fleets().get("web-prod").unwrap().spec.team.as_str();
+    store_tails(&member, &[(team, "a-5"), ("former-owner", "a-6")]);
+
+    let mut service = member.diagnosis(ADMIN);
+    let of_former_unit = v1::TailFleetLogsRequest {
+        instances: Vec::new(),
+        units: vec!["retired".to_owned()],
+        follow: true,
+        ..logs("")
+    };
+    for request in [logs("a-5"), of_former_unit] {
+        let mut parts = service.tail_fleet_logs(request).await.unwrap().into_inner();
+        let lines = parts.message().await.unwrap().unwrap().lines;
+        let origins: Vec<(&str, bool)> =
+            lines.iter().map(|it| (&*it.instance, it.stored)).collect();
+        assert_eq!(origins, [("a-5", true), ("", false)]);
+        assert!(parts.message().await.unwrap().is_none());
+    }
+    let foreign = service.tail_fleet_logs(logs("a-6")).await;
+    assert_eq!(refusal(foreign).0, Code::NotFound);
+    let (_, page) = http(&member, "GET", "/fleets/web-prod/instances/a-5", &[], "").await;
+    for part in [
+        "no longer exists",
+        "Replaced, with web:1",
+        "&lt;i&gt;last words of a-5",
+    ] {
+        assert!(page.contains(part), "{part} in {page}");
+    }
 }

@@ -85,7 +85,7 @@ pub(super) async fn owns_log(
         task: log.task.clone(),
         attempt: log.attempt,
     };
-    if let Some((fleet, token)) = key.evidence_owner() {
+    if let Some((fleet, token)) = key.evidence_owner().or_else(|| key.tails_owner()) {
         return Ok(changes_fleet(
             view,
             worker,

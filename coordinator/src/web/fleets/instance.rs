@@ -47,7 +47,8 @@ pub(crate) async fn load_page(
         .evidence_for_page(&visitor.caller, request)
         .await;
     let instance = fleet.instances.iter().find(|one| one.name == name);
-    if fleet.observed && instance.is_none() && failed.is_empty() {
+    let (log, problem) = last_lines(api, visitor, &fleet.name, name).await;
+    if fleet.observed && instance.is_none() && failed.is_empty() && log.lines.is_empty() {
         return Err(status::not_found("instance", name));
     }
     let usage = diagnosis::load_usage(api, visitor, &fleet.name).await;
@@ -59,23 +60,12 @@ pub(crate) async fn load_page(
             (diagnosis::unit_table(&usage.units))
         }
     };
-    let reading = with_timeout(
-        &**api.farm.clock(),
-        PATIENCE,
-        last_lines(api, visitor, &fleet.name, name),
-    );
-    let log = match reading.await {
-        Ok(Ok(lines)) if lines.is_empty() => html! { p.empty { "No log lines yet." } },
-        Ok(Ok(lines)) => diagnosis::log_line_block(&lines),
-        Ok(Err(status)) => html! { p.empty { (words::render_message(status.message())) } },
-        Err(_) => html! { p.empty { "The guest daemon is not responding." } },
-    };
     let log = html! {
         div.title {
             h2 { "Log" }
             span.count { code { "oast fleet logs " (fleet.name) " --instance " (name) " -f" } }
         }
-        (log)
+        (log_by_machine(&log, problem.as_deref()))
     };
     let request = v1::ListRolloutsRequest {
         fleet: fleet.name.clone(),
@@ -96,7 +86,7 @@ pub(crate) async fn load_page(
     let failed: Vec<&v1::InstanceEvidence> = failed.iter().collect();
     Ok(
         PageContent::new(format!("{name} of {}", fleet.name), "/fleets")
-            .with("about", instance_header(&fleet.name, name, instance, usage))
+            .with("about", instance_header(&fleet, name, instance, usage))
             .with("journal", log)
             .with("evidence", diagnosis::evidence_section(&failed))
             .with("health", health)
@@ -171,27 +161,52 @@ fn release_history(name: &str, rollouts: &[v1::Rollout]) -> Markup {
     } }
 }
 
+/// The lines that could be read, and why the others could not.
 async fn last_lines(
     api: &ApiService,
     visitor: &PageVisitor,
     fleet: &str,
     instance: &str,
-) -> Result<Vec<v1::FleetLogLine>, Status> {
-    let request = v1::TailFleetLogsRequest {
+) -> (v1::FleetLogLines, Option<String>) {
+    let request = visitor.api_request(v1::TailFleetLogsRequest {
         fleet: fleet.to_owned(),
         instances: vec![instance.to_owned()],
         tail: Some(LINES),
         ..v1::TailFleetLogsRequest::default()
+    });
+    let mut log = v1::FleetLogLines::default();
+    let reading = async {
+        let mut parts = api.diagnosis.tail_fleet_logs(request).await?.into_inner();
+        while let Some(part) = parts.next().await.transpose()? {
+            log.lines.extend(part.lines);
+            log.notices.extend(part.notices);
+        }
+        Ok::<(), Status>(())
     };
-    let parts = api
-        .diagnosis
-        .tail_fleet_logs(visitor.api_request(request))
-        .await?;
-    let (mut parts, mut lines) = (parts.into_inner(), Vec::new());
-    while let Some(part) = parts.next().await {
-        lines.extend(part?.lines);
+    let problem = match with_timeout(&**api.farm.clock(), PATIENCE, reading).await {
+        Ok(outcome) => outcome.err().map(|status| status.message().to_owned()),
+        Err(_) => Some("the guest daemon or the store is not responding".to_owned()),
+    };
+    (log, problem)
+}
+
+/// The lines of the instance's predecessors, each under its release, and then its own.
+fn log_by_machine(log: &v1::FleetLogLines, problem: Option<&str>) -> Markup {
+    let machines = log
+        .lines
+        .chunk_by(|one, next| (one.stored, &one.release) == (next.stored, &next.release));
+    let has_stored = log.lines.iter().any(|line| line.stored);
+    html! {
+        @for lines in machines {
+            @if has_stored {
+                p.quiet { @if lines[0].stored { "Replaced" } @else { "Running" } ", with " (lines[0].release) }
+            }
+            (diagnosis::log_line_block(lines))
+        }
+        @for notice in &log.notices { p.quiet { (words::render_message(&notice.text)) } }
+        @if let Some(problem) = problem { p.empty { (words::render_message(problem)) } }
+        @else if log.lines.is_empty() { p.empty { "No log lines yet." } }
     }
-    Ok(lines)
 }
 
 /// The local provider's note is the boot mode, unless the instance has a problem.
@@ -203,13 +218,13 @@ fn note_label(note: &str) -> &'static str {
 }
 
 fn instance_header(
-    fleet: &str,
+    fleet: &v1::Fleet,
     name: &str,
     instance: Option<&v1::Instance>,
     usage: Option<&v1::InstanceUsage>,
 ) -> Markup {
     html! {
-        p.crumb { a href="/fleets" { "Fleets" } " / " a href={ "/fleets/" (fleet) } { (fleet) } " / " (name) }
+        p.crumb { a href="/fleets" { "Fleets" } " / " a href={ "/fleets/" (fleet.name) } { (fleet.name) } " / " (name) }
         div.title { h1 { (name) } @if instance.is_some_and(|one| one.modified) { (diagnosis::modified_tag()) } }
         @if let Some(instance) = instance {
             dl.facts {
@@ -225,7 +240,8 @@ fn instance_header(
                     }
                 }
             }
-        } @else { p.empty { "The current state of this instance is unknown." } }
+        } @else if fleet.observed { p.empty { "This instance no longer exists." } }
+        @else { p.empty { "The current state of this instance is unknown." } }
         @if let Some(usage) = usage.filter(|usage| !usage.unreachable.is_empty()) {
             p.note { "The guest daemon is unreachable, so these are the last known figures: " (usage.unreachable) }
         }

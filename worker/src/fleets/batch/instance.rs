@@ -3,6 +3,7 @@
 mod crashes;
 mod evidence;
 mod services;
+mod tail;
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -55,6 +56,8 @@ pub(super) struct InstanceReplacement<'w, 'a> {
     conflict: OnceLock<String>,
     /// The replacement count of a machine that runs the version with another release.
     outdated: Option<u32>,
+    /// The replacement count of the machine whose log is stored. A refused change is repeated.
+    stored_tail: Option<u32>,
 }
 
 /// Why an instance did not become healthy, in one sentence.
@@ -84,6 +87,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
             superseded: None,
             conflict: OnceLock::new(),
             outdated: None,
+            stored_tail: None,
         }
     }
 
@@ -322,11 +326,12 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
         Err(self.too_many_conflicts())
     }
 
-    async fn delete(&self, observation: InstanceObservation) -> Result<(), ChangeRefusal> {
+    async fn delete(&mut self, observation: InstanceObservation) -> Result<(), ChangeRefusal> {
         let etag = match observation.phase {
             ProvisioningPhase::Running => self.retire(&observation).await?,
-            _ => observation.etag,
+            _ => observation.etag.clone(),
         };
+        self.store_tail(&observation).await;
         self.log("delete");
         let target = self.target("delete", Some(etag));
         let provider = &self.work.executor.provider;
@@ -399,11 +404,12 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
                 etag
             }
             ProvisioningPhase::Running => self.retire(&observation).await?,
-            _ => observation.etag,
+            _ => observation.etag.clone(),
         };
         let (if_match, replaced) = (Some(etag.clone()), observation.replaced);
         match (&self.work.batch.order.action, &self.work.image) {
             (BatchAction::Deploy(version), Some(image)) => {
+                self.store_tail(&observation).await;
                 self.log(&format!("replacing with {version}"));
                 // The first operation of this task may have made the outdated machine.
                 let verb = self.outdated.map(|count| format!("reimage-{count}"));

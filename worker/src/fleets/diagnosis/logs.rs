@@ -21,6 +21,7 @@ use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use oast_daemon::clock::{Clock, with_timeout};
 use oast_daemon::metrics::CounterFamily;
 use oast_guest_protocol::{GuestLogLine, GuestLogQuery};
+use oast_proto::fleet_logs::NO_RUNNING_INSTANCE;
 use oast_proto::v1;
 use oast_proto::worker::v1::shell_from_worker::Message as Up;
 
@@ -95,6 +96,8 @@ struct MergeState {
     wanted: BTreeSet<JournalSource>,
     /// Why instances cannot be read, until a notice has said so.
     unreachable: BTreeMap<String, String>,
+    /// The instances that have more past lines than a search reads.
+    partly_searched: BTreeSet<String>,
     notices: Vec<v1::FleetLogNotice>,
 }
 
@@ -127,13 +130,14 @@ impl<'a> LogMerger<'a> {
             }
             notices.push(notice);
         }
+        notices.extend(search_notice(&self.state().partly_searched));
         if sources.is_empty() {
-            notices.push(log_notice(
+            notices.push(v1::FleetLogNotice::new(
                 "limited",
-                "no running instance matches".to_owned(),
+                NO_RUNNING_INSTANCE.to_owned(),
             ));
         }
-        self.send(to, lines, notices).await;
+        self.send(to, lines, notices, true).await;
         if !self.asked.follow {
             return Up::Exit(0);
         }
@@ -148,13 +152,8 @@ impl<'a> LogMerger<'a> {
     }
 
     fn selected(&self) -> Option<Vec<JournalSource>> {
-        let (instances, release) = (&self.asked.instances, &self.asked.release);
         let mut sources = self.journals.sources()?;
-        sources.retain(|source| {
-            let version = source.release.split('+').next().unwrap_or_default();
-            (instances.is_empty() || instances.contains(&source.instance))
-                && (release.is_empty() || *release == source.release || release == version)
-        });
+        sources.retain(|source| self.asked.selects(&source.instance, &source.release));
         Some(sources)
     }
 
@@ -174,6 +173,7 @@ impl<'a> LogMerger<'a> {
         sources: &[JournalSource],
     ) -> (Vec<v1::FleetLogLine>, Vec<v1::FleetLogNotice>) {
         let count = self.asked.tail.unwrap_or(PAST_MAX).min(PAST_MAX);
+        let is_search = count > 0 && !self.asked.search.is_empty();
         let newest = Mutex::new(NewestLines::new(count as usize));
         let keep = |line| {
             let mut newest = newest.lock().unwrap_or_else(PoisonError::into_inner);
@@ -189,9 +189,17 @@ impl<'a> LogMerger<'a> {
             let keep = &keep;
             readers.push(async move {
                 // Even if no past line is wanted, the last one tells where following begins.
-                let query = self.query(count.max(1));
-                let read = self.read(source, query, |lines| lines.into_iter().for_each(keep));
+                let query = self.query(if is_search { PAST_MAX } else { count.max(1) });
+                let mut read_count = 0;
+                let read = self.read(source, query, |lines| {
+                    read_count += lines.len();
+                    let found = lines.into_iter().filter(|line| self.asked.finds(line));
+                    found.for_each(keep);
+                });
                 let read = with_timeout(self.clock, INSTANCE_LIMIT, read).await;
+                if is_search && read_count >= PAST_MAX as usize {
+                    self.state().partly_searched.insert(source.instance.clone());
+                }
                 match read.unwrap_or_else(|late| Err(late.to_string())) {
                     Ok(()) => self.state().unreachable.remove(&source.instance),
                     Err(why) => self
@@ -214,7 +222,7 @@ impl<'a> LogMerger<'a> {
         );
         (
             lines,
-            Vec::from_iter(is_cut.then(|| log_notice("limited", text))),
+            Vec::from_iter(is_cut.then(|| v1::FleetLogNotice::new("limited", text))),
         )
     }
 
@@ -251,7 +259,9 @@ impl<'a> LogMerger<'a> {
             sources.retain(|source| source.has_release);
             if sources.len() > FOLLOWED_MAX && !std::mem::replace(&mut was_limited, true) {
                 let text = format!("only the first {FOLLOWED_MAX} instances are followed");
-                self.state().notices.push(log_notice("limited", text));
+                self.state()
+                    .notices
+                    .push(v1::FleetLogNotice::new("limited", text));
             }
             sources.truncate(FOLLOWED_MAX);
             for source in &sources {
@@ -281,8 +291,9 @@ impl<'a> LogMerger<'a> {
                 follow: true,
                 ..self.query(JOINED_LINES)
             };
-            let reading = self.read(&source, query, |lines| {
+            let reading = self.read(&source, query, |mut lines| {
                 failures = 0;
+                lines.retain(|line| self.asked.finds(line));
                 let mut state = self.state();
                 let sharers = state.wanted.len();
                 state.buffer.extend(lines, sharers);
@@ -345,15 +356,17 @@ impl<'a> LogMerger<'a> {
                 notices.extend(unreachable_notice(&std::mem::take(&mut state.unreachable)));
                 notices.extend(dropped_notice(state.buffer.take_dropped()));
             }
-            self.send(to, lines, notices).await;
+            self.send(to, lines, notices, false).await;
         }
     }
 
+    /// The past lines end with a message even if there are none, because the leader waits for it.
     async fn send(
         &self,
         to: &CallSender,
         lines: Vec<v1::FleetLogLine>,
         notices: Vec<v1::FleetLogNotice>,
+        is_past: bool,
     ) {
         let dropped = notices.iter().map(|notice| notice.dropped).sum();
         self.counts.with(&["dropped"]).add(dropped);
@@ -363,12 +376,13 @@ impl<'a> LogMerger<'a> {
             bytes += memory_cost(&line);
             message.lines.push(line);
             if bytes >= MESSAGE_BYTES {
+                message.more_past = is_past;
                 send_message(to, Up::Lines(std::mem::take(&mut message))).await;
                 bytes = 0;
             }
         }
         message.notices = notices;
-        if !(message.lines.is_empty() && message.notices.is_empty()) {
+        if is_past || !(message.lines.is_empty() && message.notices.is_empty()) {
             send_message(to, Up::Lines(message)).await;
         }
     }
@@ -386,6 +400,7 @@ pub(crate) fn fleet_line(instance: &str, release: &str, line: GuestLogLine) -> v
         text: truncate_with_mark(line.text, TEXT_BYTES),
         error: line.error,
         system: line.system,
+        stored: false,
     }
 }
 
@@ -395,14 +410,6 @@ pub(crate) fn truncate_with_mark(text: String, bytes: usize) -> String {
         return text;
     }
     format!("{} [cut]", &text[..text.floor_char_boundary(bytes)])
-}
-
-fn log_notice(kind: &str, text: String) -> v1::FleetLogNotice {
-    v1::FleetLogNotice {
-        kind: kind.to_owned(),
-        text,
-        dropped: 0,
-    }
 }
 
 /// `a, b, c and 7 more`.
@@ -418,10 +425,18 @@ fn some_of(names: impl ExactSizeIterator<Item = String>) -> String {
 fn unreachable_notice(reasons: &BTreeMap<String, String>) -> Option<v1::FleetLogNotice> {
     let why = reasons.values().next()?;
     let names = some_of(reasons.keys().cloned());
-    Some(log_notice(
+    Some(v1::FleetLogNotice::new(
         "unreachable",
         format!("cannot read the log of {names}: {why}"),
     ))
+}
+
+fn search_notice(instances: &BTreeSet<String>) -> Option<v1::FleetLogNotice> {
+    let text = format!(
+        "only the last {PAST_MAX} lines of {} were searched; give an end time to search earlier ones",
+        some_of(instances.iter().cloned())
+    );
+    (!instances.is_empty()).then(|| v1::FleetLogNotice::new("limited", text))
 }
 
 fn dropped_notice(counts: BTreeMap<String, u64>) -> Option<v1::FleetLogNotice> {
@@ -439,6 +454,6 @@ fn dropped_notice(counts: BTreeMap<String, u64>) -> Option<v1::FleetLogNotice> {
     );
     (dropped > 0).then(|| v1::FleetLogNotice {
         dropped,
-        ..log_notice("dropped", text)
+        ..v1::FleetLogNotice::new("dropped", text)
     })
 }

@@ -1,7 +1,13 @@
-//! `TailFleetLogs`: checks the request, and relays the lines that the watching worker merges.
+//! `TailFleetLogs`: checks the request, adds the stored lines of replaced instances to the past lines
+//! of the watching worker, and then relays its new ones.
+
+mod gaps;
+mod past;
+mod stored;
 
 use std::collections::BTreeSet;
 
+use futures_util::StreamExt as _;
 use oast_ledger::state::{FleetRecord, Ledger};
 use oast_model::fleet::ObservedFleet;
 use oast_model::names::FleetName;
@@ -18,10 +24,13 @@ use crate::api::auth::ApiCaller;
 use crate::api::fleets::fleet_streams::FleetPermission;
 use crate::api::fleets::service::find_fleet;
 use crate::api::forward::forwarded_request;
-use crate::api::relay::relay_session;
+use crate::api::relay::{lost_worker_error, relay_session};
 use crate::api::runs::service::parse_required_field;
-use crate::api::{DiagnosisApi, ResponseStream};
+use crate::api::{DiagnosisApi, ResponseSender, ResponseStream};
+use crate::leader::shells::ShellEnd;
 use crate::status;
+use past::PastLines;
+use stored::{StoredNames, StoredTails};
 
 /// Maximum past lines.
 const TAIL_MAX: u32 = 10_000;
@@ -29,6 +38,7 @@ const TAIL_MAX: u32 = 10_000;
 const NAMES_MAX: usize = 100;
 /// The longest name that systemd accepts.
 const UNIT_BYTES: usize = 255;
+const SEARCH_BYTES: usize = 256;
 
 impl DiagnosisApi {
     pub(super) async fn fleet_logs(
@@ -48,10 +58,11 @@ impl DiagnosisApi {
         let fleet = find_fleet(&view, &name, caller)?;
         check_limits(&params)?;
         let observation = self.diagnosable(&view, fleet)?;
-        for instance in &params.instances {
-            named_instance(&view, fleet, &observation, instance)?;
+        let stored = StoredTails::new(self, caller, &view, &fleet.spec);
+        let check = |former: &StoredNames| check_names(&params, &view, fleet, &observation, former);
+        if check(&StoredNames::default()).is_err() {
+            check(&stored.names().await?)?;
         }
-        check_units(&params.units, &service_names(&view, fleet, &observation))?;
         let name = fleet.spec.name.clone();
         drop(view);
         params.fleet = name.to_string();
@@ -60,18 +71,85 @@ impl DiagnosisApi {
             fleet: name.clone(),
             verb: AccessVerb::View,
         };
-        let end = self.live_state.diagnose(name, Order::Logs(params)).await?;
-        Ok(
-            self.fleet_stream_to(caller, needed, "fleet-logs", move |sender| {
-                relay_session(
-                    end,
-                    futures_util::stream::pending(),
-                    sender,
-                    log_lines_from_worker,
-                )
-            }),
-        )
+        let order = Order::Logs(params.clone());
+        let end = self.live_state.diagnose(name, order).await?;
+        let work = move |sender| send_logs(params, stored, end, sender);
+        Ok(self.fleet_stream_to(caller, needed, "fleet-logs", work))
     }
+}
+
+async fn send_logs(
+    params: v1::TailFleetLogsRequest,
+    stored: StoredTails,
+    mut end: ShellEnd,
+    sender: ResponseSender<v1::FleetLogLines>,
+) -> Result<(), Status> {
+    let mut live = v1::FleetLogLines::default();
+    let outcome = match receive_past(&mut end, params.follow, &mut live).await {
+        // The client will resume after its newest line, so it must not get later ones first.
+        Err(status) if status.code() == Code::Unavailable => return Err(status),
+        outcome => outcome,
+    };
+    let mut past = PastLines::new(&params, live);
+    stored.add_to(&mut past).await;
+    for message in past.into_messages() {
+        if sender.send(Ok(message)).await.is_err() {
+            return Ok(());
+        }
+    }
+    if outcome.is_err() || !params.follow {
+        return outcome;
+    }
+    let convert = |message: FromWorker| {
+        let mut found = log_lines_from_worker(message)?;
+        if let Some(found) = &mut found {
+            // A worker of an earlier version does not search.
+            found.lines.retain(|line| params.finds(line));
+        }
+        Ok(found)
+    };
+    relay_session(end, futures_util::stream::pending(), sender, convert).await
+}
+
+/// Collects the worker's past lines. One of an earlier version marks none of its messages, so only
+/// the end of its stream shows that they are complete.
+async fn receive_past(
+    end: &mut ShellEnd,
+    follows: bool,
+    past: &mut v1::FleetLogLines,
+) -> Result<(), Status> {
+    while let Some(Ok(received)) = end.from.next().await {
+        let part = match received.message {
+            Some(FromWorker::Exit(_)) => return Ok(()),
+            Some(message) => log_lines_from_worker(message)?,
+            None => None,
+        };
+        if let Some(part) = part {
+            past.lines.extend(part.lines);
+            past.notices.extend(part.notices);
+            if follows && !part.more_past {
+                return Ok(());
+            }
+        }
+    }
+    Err(lost_worker_error(&end.worker))
+}
+
+/// Refuses instances and units that are neither present nor `former` ones.
+fn check_names(
+    request: &v1::TailFleetLogsRequest,
+    view: &Ledger,
+    fleet: &FleetRecord,
+    observation: &ObservedFleet,
+    former: &StoredNames,
+) -> Result<(), Status> {
+    let instances = request.instances.iter();
+    for instance in instances.filter(|name| !former.instances.contains(*name)) {
+        named_instance(view, fleet, observation, instance)?;
+    }
+    let mut services = service_names(view, fleet, observation);
+    services.extend(former.units.iter().map(String::as_str));
+    check_units(&request.units, &services)
 }
 
 fn log_lines_from_worker(message: FromWorker) -> Result<Option<v1::FleetLogLines>, Status> {
@@ -92,6 +170,10 @@ fn check_limits(request: &v1::TailFleetLogsRequest) -> Result<(), Status> {
             let message = format!("specify at most {NAMES_MAX} {field}");
             return Err(status::invalid_field(field, message));
         }
+    }
+    if request.search.len() > SEARCH_BYTES {
+        let message = format!("search for at most {SEARCH_BYTES} bytes");
+        return Err(status::invalid_field("search", message));
     }
     if request.tail.is_some_and(|tail| tail > TAIL_MAX) {
         let message =
@@ -182,6 +264,7 @@ mod tests {
         };
         assert!(with(|asked| asked.release = "web:3+2".into()));
         assert!(!with(|asked| asked.release = "3".into()));
+        assert!(!with(|asked| asked.search = "x".repeat(SEARCH_BYTES + 1)));
         assert!(!with(|asked| asked.tail = Some(TAIL_MAX + 1)));
         assert!(!with(|asked| (asked.follow, asked.until_us) = (true, 5)));
         assert!(!with(|asked| (asked.since_us, asked.until_us) = (6, 5)));

@@ -178,7 +178,7 @@ impl InstanceReplacement<'_, '_> {
     }
 }
 
-fn flatten_guest_result<T>(
+pub(super) fn flatten_guest_result<T>(
     result: Result<Result<T, GuestError>, impl ToString>,
 ) -> Result<T, String> {
     let result = result.map_err(|late| GuestError::Unreachable(late.to_string()));

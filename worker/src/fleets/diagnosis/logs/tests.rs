@@ -189,6 +189,42 @@ async fn past_lines_are_the_newest_of_the_selected_instances_in_time_order() {
 }
 
 #[tokio::test]
+async fn a_search_counts_only_its_matches_and_says_how_far_back_it_has_looked() {
+    let fleet = Fleet::new(2);
+    for at in 0..=u64::from(PAST_MAX) {
+        fleet.write("a-0", at, if at < 2 { "Timeout" } else { "fine" });
+    }
+    fleet.write("a-1", 20_000, "a TIMEOUT again");
+    let asked = v1::TailFleetLogsRequest {
+        search: "timeout".to_owned(),
+        ..request(9, true)
+    };
+    let (merger, (to, mut from)) = (fleet.merger(&asked), mpsc::channel(64));
+    let mut run = Box::pin(merger.run(&to));
+    fleet.pass(&mut run, 200).await;
+    fleet.write("a-0", 20_001, "fine");
+    fleet.write("a-0", 20_002, "new timeout");
+    fleet.pass(&mut run, 1_000).await;
+    let all = received(&mut from);
+    assert_eq!(texts(&all), ["Timeout", "a TIMEOUT again", "new timeout"]);
+    let notice = &all.notices[0].text;
+    assert!(notice.starts_with("only the last 10000 lines of a-0 were searched"));
+}
+
+#[tokio::test]
+async fn the_past_ends_with_a_message_even_if_it_has_no_lines() {
+    let fleet = Fleet::new(1);
+    for (count, wanted) in [(0, vec![false]), (7, vec![true, false])] {
+        (0..count).for_each(|at| fleet.write("a-0", at, &"x".repeat(10 << 10)));
+        let (to, mut from) = mpsc::channel(64);
+        fleet.merger(&request(9, false)).run(&to).await;
+        let messages = std::iter::from_fn(|| from.try_recv().ok()?.message);
+        let marks = messages.map(|message| matches!(message, Up::Lines(part) if part.more_past));
+        assert_eq!(marks.collect::<Vec<bool>>(), wanted);
+    }
+}
+
+#[tokio::test]
 async fn an_unreachable_instance_is_named_and_fails_the_call_if_it_is_the_only_one() {
     let fleet = Fleet::new(2);
     fleet.write("a-0", 1, "up");

@@ -43,6 +43,9 @@ pub struct FleetLogsArgs {
     /// Only lines until this time
     #[arg(long, value_name = "TIME", value_parser = parse_time_ms, conflicts_with = "follow")]
     until: Option<u64>,
+    /// Only lines that contain this text, in any case
+    #[arg(long, value_name = "TEXT")]
+    search: Option<String>,
     /// Print only the text, without time, instance and unit
     #[arg(long)]
     no_prefix: bool,
@@ -66,8 +69,7 @@ pub async fn print_fleet_logs(
     }
     let client = connect.client()?;
     let micros = |ms: Option<u64>| ms.unwrap_or(0).saturating_mul(1000);
-    let mut follower = StreamFollower::new(&client);
-    follower.fleet_logs(v1::TailFleetLogsRequest {
+    let request = v1::TailFleetLogsRequest {
         fleet: args.fleet.clone(),
         instances: args.instances.clone(),
         units: args.units.clone(),
@@ -76,11 +78,18 @@ pub async fn print_fleet_logs(
         until_us: micros(args.until),
         tail: args.tail.or_else(|| args.since.is_none().then_some(TAIL)),
         follow: args.follow,
-    });
+        search: args.search.clone().unwrap_or_default(),
+    };
+    let mut follower = StreamFollower::new(&client);
+    follower.fleet_logs(request.clone());
     let mut is_empty = true;
     let follow_end = follower.until_end(None, |event, _| {
         match event {
             FollowEvent::FleetLines(found) => {
+                if !found.lines.iter().all(|line| request.finds(line)) {
+                    let error = CliError::usage("this farm is too old to search logs");
+                    return Err(error.hint("upgrade it, or leave out --search").into());
+                }
                 is_empty &= found.lines.is_empty();
                 print_log_lines(found, output, args)?;
             }

@@ -1,4 +1,4 @@
-//! The evidence that batches store, and commands in their instances.
+//! The evidence and log tails that batches store, and commands in their instances.
 
 use oast_daemon::metrics::Metric;
 use oast_model::ids::RolloutId;
@@ -10,6 +10,7 @@ use prost::Message as _;
 
 use super::*;
 use crate::runner::evidence::EvidenceWriter;
+use crate::runner::tails::TailWriter;
 
 impl AppBench {
     /// Runs a batch, and returns what it stored.
@@ -36,6 +37,20 @@ impl AppBench {
         let stored = self.bench.store.read_evidence("web-prod", token).unwrap();
         let decode = |bytes: &Vec<u8>| v1::InstanceEvidence::decode(bytes.as_slice()).unwrap();
         stored.iter().map(decode).collect()
+    }
+
+    /// Runs a batch of one instance, and returns the tail that it stored.
+    async fn tail(&self, token: u64, batch: &AssignedBatch) -> Option<wire::InstanceLogTail> {
+        let (mut attempt, _ended) = self.bench.attempt(token, token, true);
+        let (store, tasks) = (&self.bench.store, &self.bench.farm.process.tasks);
+        let clock = self.bench.executor.clock.clone();
+        attempt.tails = Some(TailWriter::new(store.clone(), clock, tasks.clone()));
+        self.bench.executor.run(&attempt, batch).await.unwrap();
+        while tasks.live().contains(&"store-tail") {
+            tokio::task::yield_now().await;
+        }
+        let stored = store.read_tails("web-prod", token).unwrap();
+        wire::InstanceLogTail::decode_length_delimited(stored.as_slice()).ok()
     }
 }
 
@@ -110,6 +125,25 @@ async fn evidence_is_stored_before_a_rollback_or_repair_stops_the_services() {
         app.evidence(5, &shrink).await.is_empty(),
         "it runs the good release"
     );
+    app.bench.farm.end().await;
+}
+
+#[tokio::test]
+async fn every_replacement_and_deletion_stores_the_end_of_the_log_or_why_it_cannot() {
+    let app = AppBench::new().await;
+    assert_eq!(app.tail(1, &app.deploy(1, 1, "A")).await, None);
+    for (token, next, replaced) in [(2, (2, 1), "web:1+1"), (3, (2, 2), "web:2+1")] {
+        let tail = app.tail(token, &app.deploy(next.0, next.1, "A")).await;
+        let tail = tail.unwrap();
+        assert_eq!([&tail.instance, &tail.release], ["web-0", replaced]);
+        assert!(tail.lines.last().unwrap().text.starts_with("299 "));
+        assert_eq!(tail.gap, "only its last 130 lines were stored");
+    }
+    let mut shrink = app.deploy(2, 2, "A");
+    (shrink.order.action, shrink.image) = (BatchAction::Remove, None);
+    app.cloud.daemons.lock().unwrap().clear();
+    let tail = app.tail(4, &shrink).await.unwrap();
+    assert!(tail.gap.contains("connection refused"), "{tail:?}");
     app.bench.farm.end().await;
 }
 
