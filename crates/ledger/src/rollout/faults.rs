@@ -15,7 +15,8 @@ const EXIT_MEMORY: Duration = Duration::from_secs(10 * 60);
 const ONE_FAILURE_IN: u64 = 20;
 /// Fewer failed requests prove nothing.
 const FAILURES_MIN: u64 = 5;
-/// For so long after an instance's start, its last scrape may be from before the service listened.
+/// For so long after an instance's start, a service may exit because its database is not up yet, and
+/// the last scrape may be from before it listened.
 const STARTING_MS: u64 = 60_000;
 
 /// A fleet as a provider that answers shows it.
@@ -217,10 +218,22 @@ impl<'a> ExaminedFleet<'a> {
         })
     }
 
+    /// An instance whose service does not come up at all is out of service instead.
+    fn last_exited_at_start(&self, view: &InstanceView, report: &ServiceReport) -> bool {
+        let figures = view.guest.as_ref().and_then(|it| it.figures.as_ref());
+        figures
+            .zip(report.restarted_at)
+            .is_some_and(|(figures, at)| {
+                let uptime = Duration::from_millis(figures.uptime_ms);
+                uptime.saturating_sub(self.now.since(at)) < Duration::from_millis(STARTING_MS)
+            })
+    }
+
     fn crash_of(&self, view: &InstanceView, report: &ServiceReport) -> Option<FaultReport> {
         let is_killed = ran_out_of_memory(report, Timestamp::EPOCH, self.now);
-        let is_crashing =
-            keeps_exiting(report, Timestamp::EPOCH, self.now) && !report.has_exited_cleanly();
+        let is_crashing = keeps_exiting(report, Timestamp::EPOCH, self.now)
+            && !report.has_exited_cleanly()
+            && !self.last_exited_at_start(view, report);
         if !is_killed && !is_crashing {
             return None;
         }

@@ -309,6 +309,24 @@ fn repeated_exits_and_one_kill_for_memory_count_for_ten_minutes() {
 }
 
 #[test]
+fn a_service_that_exited_only_while_its_instance_started_is_not_failing() {
+    for (exit_second, expected) in [(5, "healthy"), (70, "failing")] {
+        let mut farm = WatchedFarm::new();
+        let exited_at = farm.world.now + Duration::from_secs(exit_second);
+        farm.pass(200);
+        farm.report(1, |report| {
+            let service = &mut report.services[0];
+            (service.restarts, service.restarted_at) = (3, Some(exited_at));
+            report.figures = Some(InstanceFigures {
+                uptime_ms: 200_000,
+                ..InstanceFigures::default()
+            });
+        });
+        assert_eq!(farm.status().state, expected);
+    }
+}
+
+#[test]
 fn missing_figures_are_unknown_and_end_no_incident() {
     let mut farm = WatchedFarm::new();
     let unread = |requests: Option<RequestCounts>| {
