@@ -253,7 +253,7 @@ async fn the_lines_of_a_deleted_instance_are_read_and_shown_to_its_team_alone() 
     let (_, page) = http(&member, "GET", "/fleets/web-prod/instances/a-5", &[], "").await;
     for part in [
         "no longer exists",
-        "Replaced, with web:1",
+        "web:1, stored",
         "&lt;i&gt;last words of a-5",
     ] {
         assert!(page.contains(part), "{part} in {page}");

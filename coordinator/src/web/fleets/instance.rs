@@ -199,7 +199,7 @@ fn log_by_machine(log: &v1::FleetLogLines, problem: Option<&str>) -> Markup {
     html! {
         @for lines in machines {
             @if has_stored {
-                p.quiet { @if lines[0].stored { "Replaced" } @else { "Running" } ", with " (lines[0].release) }
+                p.quiet { (lines[0].release) @if lines[0].stored { ", stored" } @else { ", running" } }
             }
             (diagnosis::log_line_block(lines))
         }
