@@ -10,18 +10,20 @@ use oast_azure_sim::wire::http::Method;
 use oast_tests::database::{self, DatabaseServer};
 use oast_tests::documents::TEAM;
 use oast_tests::farm::Plan;
-use oast_tests::need;
 use oast_tests::ports::Ports;
-use oast_tests::wait::{seen, until};
+use oast_tests::wait::{LONG, seen, until};
+use oast_tests::{http, need};
 use serde_json::{Value, json};
 
 use crate::azure_fleet::cloud::{Cloud, GONE, SUBNET};
-use crate::services::shop::{Shop, ShopSite};
+use crate::services::shop::{PRODUCTION, Shop, ShopSite};
 use crate::services::story::{self, SECRET_MARK};
 use machines::{METADATA_PORT, MachineHost};
 
 /// The fleets' own user data, which has to arrive beside the identity document.
 const USER_DATA: &str = "#cloud-config";
+/// Writes the fields that Azure Monitor Agent gets from rsyslog.
+const SYSLOG_RULE: &str = r#"template(name="t" type="string" string="%syslogseverity-text% %programname% %procid%%msg%\n") action(type="omfile" file="/var/log/levels" template="t")"#;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_with_a_database_runs_in_flexible_sets() -> Result<()> {
@@ -77,19 +79,51 @@ async fn play(test: &str, orchestration: &str) -> Result<()> {
         set_keys: ", region: westeurope",
         publish_keys: ", regions: [westeurope]",
         steps: format!(
-            "    - run: install -d -m 700 /etc/oast/instance && echo 127.0.0.1:{METADATA_PORT} > /etc/oast/instance/metadata\n"
+            "    - run: install -d -m 700 /etc/oast/instance && echo 127.0.0.1:{METADATA_PORT} > /etc/oast/instance/metadata\n    - run: printf %s '{SYSLOG_RULE}' > /etc/rsyslog.d/levels.conf\n"
         ),
         ..ShopSite::default()
     };
     let shop = Shop::new(&farm, &database, site)?;
     let played = async {
         story::play(&shop).await?;
+        check_syslog(&shop).await?;
         check_azure(&cloud).await
     };
     let played = played.await;
     let stopped = host.stop().await;
     farm.explain(stopped.and(played))?;
     farm.finish().await
+}
+
+/// Each line arrives once, masked, and with the level that `compare` gives it.
+async fn check_syslog(shop: &Shop<'_>) -> Result<()> {
+    let addresses = shop.serving(PRODUCTION, 3).await?;
+    for word in ["ERROR", "fine", "last"] {
+        http::get(&addresses[0], &format!("/log?{word}"))?;
+    }
+    let levels = until("the last line in syslog", LONG, async || {
+        let text = shop.oast(&format!(
+            "fleet exec {PRODUCTION} --instance a-0 --root -n -- cat /var/log/levels"
+        ))?;
+        Ok(seen(text.contains(" last ").then(|| text.clone()), text))
+    })
+    .await?;
+    let own = levels.lines().filter_map(|line| {
+        let [level, "web", process, word, "***"] = line.split(' ').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        Some((level, word, process.parse::<u32>().ok()? >= 10_000_000))
+    });
+    let expected = [
+        ("err", "ERROR", true),
+        ("info", "fine", true),
+        ("info", "last", true),
+    ];
+    ensure!(
+        own.eq(expected) && levels.contains("info systemd 1 "),
+        "{levels}"
+    );
+    Ok(())
 }
 
 async fn check_azure(cloud: &Cloud) -> Result<()> {

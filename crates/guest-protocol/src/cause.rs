@@ -62,7 +62,7 @@ pub fn journal_error_line<'a>(messages: impl IntoIterator<Item = (u8, &'a str)>)
     let (priorities, lines): (Vec<u8>, Vec<String>) = messages
         .into_iter()
         .flat_map(|(priority, text)| {
-            text.lines()
+            text.split(['\n', '\r'])
                 .map(move |line| (priority, strip_terminal_codes(line)))
         })
         .filter(|(_, line)| !line.trim().is_empty())
@@ -83,10 +83,9 @@ pub fn journal_error_line<'a>(messages: impl IntoIterator<Item = (u8, &'a str)>)
     Some(with_continuation(&lines[at], &lines[at + 1..]))
 }
 
-/// Removes colors, titles, links, and what a carriage return has overwritten.
+/// Removes colors, titles and links.
 fn strip_terminal_codes(line: &str) -> String {
-    let line = line.trim_end().rsplit('\r').next().unwrap_or_default();
-    let mut parts = line.split('\u{1b}');
+    let mut parts = line.trim_end().split('\u{1b}');
     let mut text = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let rest = match part.chars().next() {
@@ -217,6 +216,7 @@ mod tests {
         assert_eq!(journal_error_line(messages).unwrap(), "no licence");
         let colored = "10%\r\u{1b}[1;31mKeyError\u{1b}[0m: 'A'\r\n\u{1b}[2m  x.error: 1\n";
         assert_eq!(error_line(colored).unwrap(), "KeyError: 'A'");
+        assert_eq!(error_line("ERROR lost\rall fine").unwrap(), "ERROR lost");
         assert_eq!(error_line(" \n\n"), None);
     }
 }

@@ -24,6 +24,8 @@ pub const SECRET_FILE: &str = "secret";
 /// In [`INSTANCE_DIR`], for a boot test: a [`crate::GuestRelease`] as JSON. The daemon installs it
 /// at start, and does not store it.
 pub const RELEASE_FILE: &str = "release.json";
+/// In [`INSTANCE_DIR`], on a host with cgroup v1: the `memory.oom_control` of the whole instance.
+pub const OOM_FILE: &str = "oom";
 /// In [`INSTANCE_DIR`], for tests: a loopback `ADDRESS:PORT` that simulates Azure's metadata
 /// service.
 pub const METADATA_FILE: &str = "metadata";
@@ -38,6 +40,10 @@ pub const FILES_DIR: &str = "/run/oast/files";
 pub const ENVIRONMENT_FILE: &str = "environment";
 /// In [`RUN_DIR`]: a directory with an empty file for each service that may run.
 pub const ENABLED_DIR: &str = "enabled";
+
+/// Added to the process ID of a service's line in syslog. No real ID is as high, so this shows that
+/// the daemon has masked the line.
+pub const SERVICE_PROCESS_OFFSET: u32 = 10_000_000;
 
 const UNIT_DIR: &str = "/etc/systemd/system";
 const DEFAULT_STOP_TIMEOUT_MS: u64 = 30_000;
@@ -71,6 +77,11 @@ pub fn image_entries(app: &ImageApp) -> Vec<GuestImageEntry> {
         file(
             "/etc/systemd/system-preset/00-oast-guest.preset".to_owned(),
             format!("enable {DAEMON_UNIT}\n"),
+        ),
+        // The daemon forwards instead. Files are read by name, and rsyslog's is `syslog.conf`.
+        file(
+            "/etc/systemd/journald.conf.d/zz-oast-guest.conf".to_owned(),
+            "[Journal]\nForwardToSyslog=no\n".to_owned(),
         ),
     ];
     for (name, service) in &app.services {

@@ -22,6 +22,8 @@ pub mod app;
 mod bytes;
 pub mod cause;
 pub mod client;
+mod durations;
+mod error_kind;
 pub mod frame;
 mod identity;
 mod keys;
@@ -35,6 +37,8 @@ mod ticket;
 pub mod tls;
 
 pub use bytes::{WireBytes, random_bytes};
+pub use durations::{DURATION_BOUNDS_MICROS, GuestDurations};
+pub use error_kind::error_kind;
 pub use identity::{InstanceIdentity, USER_DATA_PREFIX};
 pub use keys::{GuestKeyPair, GuestPublicKey};
 pub use message::{

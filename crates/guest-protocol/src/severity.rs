@@ -10,6 +10,7 @@ const ERROR_LEVELS: [&str; 9] = [
 ];
 const OTHER_LEVELS: [&str; 6] = ["trace", "debug", "info", "notice", "warn", "warning"];
 const LEVEL_KEYS: [&str; 5] = ["level", "severity", "lvl", "levelname", "loglevel"];
+const ERROR_MODULES: [&str; 4] = ["errors", "error", "exceptions", "exc"];
 const PHRASES: [&str; 5] = [
     "Exception in thread ",
     "panicked at ",
@@ -87,7 +88,19 @@ fn names_exception(text: &str) -> bool {
     };
     !text.starts_with([' ', '\t'])
         && (words_with_context(text).any(is_exception)
+            || is_class_of_error_module(text)
             || PHRASES.iter().any(|it| text.contains(it)))
+}
+
+/// `psycopg2.errors.UndefinedTable: ...` and `shop.models.Order.DoesNotExist: ...`.
+fn is_class_of_error_module(text: &str) -> bool {
+    let name = text.split_once(": ").map_or("", |(name, _)| name);
+    let (path, class) = name.rsplit_once('.').unwrap_or_default();
+    let is_error_module = |module: &str| ERROR_MODULES.contains(&module);
+    name.chars()
+        .all(|c| c.is_alphanumeric() || "._".contains(c))
+        && class.starts_with(char::is_uppercase)
+        && (class == "DoesNotExist" || path.split('.').any(is_error_module))
 }
 
 /// An access log's `"GET / HTTP/1.1" 502`.
@@ -118,6 +131,8 @@ mod tests {
             "Error: connect ECONNREFUSED 127.0.0.1:5432",
             "Error [ERR_MODULE_NOT_FOUND]: no such package",
             "psycopg2.OperationalError: connection refused",
+            "psycopg2.errors.UndefinedTable: relation does not exist",
+            "shop.models.Order.DoesNotExist: no match",
             "Caused by: java.lang.NullPointerException",
             "thread 'main' panicked at src/main.rs:3:5:",
             r#"INFO: 10.0.0.1 - "GET /cart HTTP/1.1" 503 12"#,
@@ -132,6 +147,8 @@ mod tests {
         for line in [
             "finished with 0 errors",
             "no error was found",
+            "com.example.Service: started",
+            "gunicorn.error: Booting worker",
             "INFO retrying after error: timeout",
             r#"{"level":"info","msg":"ERROR pages loaded"}"#,
             r#"{"level":30,"error":null}"#,

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::durations::GuestDurations;
 use crate::release::{GuestMode, GuestReleaseId};
 
 /// The state of an instance.
@@ -36,6 +37,11 @@ pub struct GuestStatus {
     pub counters_problem: Option<String>,
     /// The latest error line that a service wrote in the last minute. Secrets are masked.
     pub last_error: Option<String>,
+    /// An example of each kind of error that has begun in the last minute, or has gone on for another
+    /// hour. Secrets are masked.
+    pub error_kinds: Vec<String>,
+    /// There were more kinds than that.
+    pub lacks_error_kinds: bool,
 }
 
 /// The state and figures of one service.
@@ -124,4 +130,5 @@ impl fmt::Display for ProcessEnd {
 pub struct GuestCounters {
     pub requests: u64,
     pub errors: u64,
+    pub durations: GuestDurations,
 }

@@ -1,9 +1,13 @@
 //! Sums a service's own request and error counters, from Prometheus's text format.
 
+mod durations;
+
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, Read};
 
 use oast_guest_protocol::{GuestCounters, GuestMetricsEndpoint};
+
+use durations::{DurationSums, duration_metric};
 
 const MAX_LINE: u64 = 64 << 10;
 const MAX_NAMES: usize = 64;
@@ -203,7 +207,7 @@ pub(crate) fn sum_counters(
     let errors = LabelledName::selector(endpoint.errors.as_deref())?;
     // Several names may count the same requests, so each is summed separately.
     let mut candidates: BTreeMap<(bool, usize, String), (f64, f64)> = BTreeMap::new();
-    let mut selected_errors = 0.0;
+    let (mut selected_errors, mut durations) = (0.0, DurationSums::default());
     let mut line = Vec::new();
     loop {
         line.clear();
@@ -214,18 +218,24 @@ pub(crate) fn sum_counters(
         let Some((name, _)) = split_name(&line) else {
             continue;
         };
+        // Prometheus's Go library counts its own scrapes, and others count outgoing requests.
+        let is_served = !name.starts_with("promhttp_") && !name.contains("client");
+        let is_duration = is_served && duration_metric(name).is_some();
         let rank = match &requests {
             Some(selector) => (selector.name == name).then_some(0),
-            // Prometheus's Go library counts its own scrapes, and others count outgoing requests.
-            None if name.starts_with("promhttp_") || name.contains("client") => None,
+            None if !is_served => None,
             None => REQUEST_NAMES.iter().position(|it| name.ends_with(it)),
         };
-        if rank.is_none() && errors.as_ref().is_none_or(|it| it.name != name) {
+        if rank.is_none() && !is_duration && errors.as_ref().is_none_or(|it| it.name != name) {
             continue;
         }
         let Some((sample, value)) = parse_sample(&line) else {
             continue;
         };
+        let is_scrape = sample.label(&PATH_LABELS) == Some(&endpoint.path);
+        if is_duration && !is_scrape {
+            durations.add(name, sample.label(&["le"]), value);
+        }
         if errors.as_ref().is_some_and(|it| it.selects(&sample)) {
             selected_errors += value;
         }
@@ -236,7 +246,7 @@ pub(crate) fn sum_counters(
             let (all, failed) = sums.or_default();
             let is_counted = match &requests {
                 Some(selector) => selector.selects(&sample),
-                None => sample.label(&PATH_LABELS) != Some(&endpoint.path),
+                None => !is_scrape,
             };
             if is_counted {
                 *all += value;
@@ -252,6 +262,7 @@ pub(crate) fn sum_counters(
         .map(|(all, failed)| GuestCounters {
             requests: all as u64,
             errors: errors.map_or(failed, |_| selected_errors) as u64,
+            durations: durations.into_durations(),
         }))
 }
 

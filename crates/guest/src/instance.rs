@@ -12,6 +12,7 @@ use oast_guest_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::error_kinds::ErrorKinds;
 use crate::last_error::LastError;
 use crate::mask::SecretMask;
 use crate::service::{self, SelectedService, ServiceTally};
@@ -70,6 +71,7 @@ pub(crate) struct InstanceState {
     pub(crate) services: Vec<SelectedService>,
     pub(crate) tally: BootTally,
     pub(crate) last_error: LastError,
+    pub(crate) error_kinds: ErrorKinds,
     pub(crate) probes: GuestProbes,
     /// `None` until the check has run against the running services.
     pub(crate) check: Option<Result<(), String>>,
@@ -412,6 +414,12 @@ impl GuestInstance {
                 last_exit: tally.last_exit.clone(),
             });
         }
+        // With cgroup v1, only the end of a main process tells whose process was killed.
+        let attributed = services.iter().map(|it| it.oom_kills);
+        let attributed = attributed.fold(0, u32::saturating_add);
+        if let Some(first) = services.first_mut() {
+            first.oom_kills += cgroup::sandbox_oom_kills(&self.machine).saturating_sub(attributed);
+        }
         if state.probes.metrics.is_some() {
             state.is_scrape_due = true;
             self.changed.notify_all();
@@ -435,6 +443,8 @@ impl GuestInstance {
                 Some(Ok(true)) | None => None,
             },
             last_error: state.last_error.text(sys::now_ms(), &state.mask()),
+            error_kinds: state.error_kinds.examples(sys::now_ms()),
+            lacks_error_kinds: state.error_kinds.is_incomplete(sys::now_ms()),
         };
         (status, state.generation)
     }

@@ -7,6 +7,8 @@
 //! server, control --> requests --> instance <-- supervisor <-- systemctl, exit records
 //!                        |            ^ ^------ follower   <-- journalctl
 //!          logs, exec, operations     +-------- probes     <-- health check, metrics endpoint
+//!
+//! follower --> syslog --> rsyslog
 //! ```
 //!
 //! The same program has short-lived commands for the units and for a root shell; see [`USAGE`].
@@ -18,6 +20,7 @@ mod container_init;
 mod control;
 mod counters;
 mod daemon;
+mod error_kinds;
 mod exec;
 mod exits;
 mod follower;
@@ -39,6 +42,7 @@ mod settings;
 mod standby;
 mod store;
 mod supervisor;
+mod syslog;
 
 use std::io;
 use std::process::ExitCode;

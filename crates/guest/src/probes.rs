@@ -218,8 +218,13 @@ fn accumulate_counters(tally: &mut BootTally, values: GuestCounters) {
         (true, false) if values.requests >= last.requests / 2 => return,
         (true, false) => values,
     };
-    tally.counters.requests += values.requests - base.requests;
-    tally.counters.errors += values.errors - base.errors;
+    let sums = &mut tally.counters;
+    sums.requests = sums
+        .requests
+        .saturating_add(values.requests - base.requests);
+    sums.errors = sums.errors.saturating_add(values.errors - base.errors);
+    sums.durations
+        .add_increase(&base.durations, &values.durations);
     tally.scraped = (values, restarts);
 }
 
@@ -234,25 +239,30 @@ mod tests {
         assert_eq!(pauses, [25, 100, 300, 1000, 1000]);
     }
 
+    fn counters(requests: u64, errors: u64) -> GuestCounters {
+        let mut counters = GuestCounters {
+            requests,
+            errors,
+            ..GuestCounters::default()
+        };
+        counters.durations.count = requests;
+        counters
+    }
+
     #[test]
     fn counters_continue_across_a_restart_and_ignore_a_lagging_process() {
         let mut tally = BootTally::default();
         let scrapes = [(0, 100, 1), (0, 90, 0), (0, 120, 3), (1, 10, 1), (1, 15, 1)];
         let sums = scrapes.map(|(restarts, requests, errors)| {
             tally.services.entry("web".to_owned()).or_default().restarts = restarts;
-            accumulate_counters(&mut tally, GuestCounters { requests, errors });
+            accumulate_counters(&mut tally, counters(requests, errors));
+            assert_eq!(tally.counters.durations.count, tally.counters.requests);
             (tally.counters.requests, tally.counters.errors)
         });
         assert_eq!(sums, [(100, 1), (100, 1), (120, 3), (130, 4), (135, 4)]);
         tally.is_source_new = true;
         for requests in [900, 905] {
-            accumulate_counters(
-                &mut tally,
-                GuestCounters {
-                    requests,
-                    errors: 9,
-                },
-            );
+            accumulate_counters(&mut tally, counters(requests, 9));
         }
         assert_eq!((tally.counters.requests, tally.counters.errors), (140, 4));
     }

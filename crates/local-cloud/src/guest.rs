@@ -13,10 +13,12 @@ use std::time::Duration;
 use camino::Utf8Path;
 use oast_daemon::random;
 use oast_guest_protocol::app::ImageApp;
-use oast_guest_protocol::layout::{APP_FILE, IDENTITY_FILE, INSTANCE_DIR, SECRET_FILE, STATE_DIR};
+use oast_guest_protocol::layout::{
+    APP_FILE, IDENTITY_FILE, INSTANCE_DIR, OOM_FILE, SECRET_FILE, STATE_DIR,
+};
 pub(crate) use oast_guest_protocol::{DAEMON_PORT, HEALTH_PORT};
 use oast_guest_protocol::{InstanceProof, SessionBinding};
-use oast_sandbox::{BindMount, IdMap, SandboxSpec, SecretFile, TmpfsMount};
+use oast_sandbox::{BindMount, IdMap, SandboxSpec, SecretFile, TmpfsMount, cgroup};
 use serde::{Deserialize, Serialize};
 
 use super::units::ImageTree;
@@ -96,6 +98,10 @@ pub(crate) fn add_guest_files(
         mode: 0o700,
         size_bytes: INSTANCE_DIR_BYTES,
     });
+    if let Some(counter) = spec.cgroup.as_ref().and_then(cgroup::v1_oom_counter) {
+        let target = Path::new(INSTANCE_DIR).join(OOM_FILE);
+        spec.binds.push(BindMount::read_only(counter, target));
+    }
     let mut files = vec![
         (IDENTITY_FILE, credentials.identity.clone()),
         (SECRET_FILE, credentials.secret.clone()),

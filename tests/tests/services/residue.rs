@@ -12,7 +12,7 @@ const COMPRESSED: &[u8] = b"OASTCHK1\x01";
 const HEADER: usize = 16;
 
 /// The files in which an instance keeps what its services print.
-pub const INSTANCE_LOGS: &[&str] = &["*.journal", "syslog"];
+pub const INSTANCE_LOGS: &[&str] = &["*.journal"];
 
 /// Fails if the text is in a file of the farm: its state, snapshots, store, disks and logs. Files
 /// whose names match `except` are left out.

@@ -10,6 +10,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use oast_guest_protocol::layout;
 use serde::{Deserialize, Serialize};
 
 use crate::system::machine::{GuestMachine, keyed_number};
@@ -156,6 +157,13 @@ pub(crate) fn own_group(machine: &GuestMachine) -> Option<String> {
 pub(crate) fn machine_oom_kills(machine: &GuestMachine) -> u64 {
     let counters = machine.read("/proc/vmstat").unwrap_or_default();
     keyed_number(&counters, "oom_kill").unwrap_or(0)
+}
+
+/// The kills within a sandbox whose units have no memory controller; otherwise 0.
+pub(crate) fn sandbox_oom_kills(machine: &GuestMachine) -> u32 {
+    let counters = fs::read_to_string(machine.provided(layout::OOM_FILE)).unwrap_or_default();
+    let kills = keyed_number(&counters, "oom_kill").unwrap_or(0);
+    kills.try_into().unwrap_or(u32::MAX)
 }
 
 /// The machine's memory, or the limit of the sandbox.

@@ -7,7 +7,8 @@ use std::process::{Child, ChildStdout, Stdio};
 use crate::system::machine::GuestMachine;
 use crate::system::sys::{self, error_context};
 
-const FIELDS: &str = "--output-fields=MESSAGE,PRIORITY,UNIT,_PID,_SYSTEMD_UNIT";
+const FIELDS: &str = "--output-fields=MESSAGE,PRIORITY,UNIT,SYSLOG_FACILITY,SYSLOG_IDENTIFIER,\
+                      _COMM,_PID,_SYSTEMD_UNIT,_TRANSPORT";
 /// The rest of a longer field is skipped. journald splits a service's output at 48 KiB.
 const MAX_FIELD: u64 = 128 << 10;
 
@@ -20,6 +21,12 @@ pub(crate) struct JournalEntry {
     pub(crate) system: bool,
     /// As in syslog: 3 is an error, and 6 is the default.
     pub(crate) priority: u8,
+    /// As in syslog: 1, for users' programs, is the default.
+    pub(crate) facility: u8,
+    /// The name that its writer gave, or else that of the program.
+    pub(crate) identifier: String,
+    pub(crate) process: u32,
+    pub(crate) is_from_kernel: bool,
     pub(crate) message: Vec<u8>,
 }
 
@@ -87,9 +94,10 @@ pub(crate) fn since_option(micros: u64) -> String {
 fn read_entry(input: &mut impl BufRead) -> io::Result<Option<JournalEntry>> {
     let mut entry = JournalEntry {
         priority: 6,
+        facility: 1,
         ..JournalEntry::default()
     };
-    let (mut subject, mut is_from_init) = (None, false);
+    let mut subject = None;
     let mut line = Vec::new();
     loop {
         line.clear();
@@ -119,13 +127,17 @@ fn read_entry(input: &mut impl BufRead) -> io::Result<Option<JournalEntry>> {
             b"__REALTIME_TIMESTAMP" => entry.at_micros = text().parse().unwrap_or(0),
             b"_SYSTEMD_UNIT" => entry.unit = text().into_owned(),
             b"UNIT" => subject = Some(text().into_owned()),
-            b"_PID" => is_from_init = value == b"1",
+            b"_PID" => entry.process = text().parse().unwrap_or(0),
+            b"_TRANSPORT" => entry.is_from_kernel = matches!(value, b"kernel" | b"audit"),
+            b"SYSLOG_FACILITY" => entry.facility = text().parse().unwrap_or(1),
+            b"SYSLOG_IDENTIFIER" => entry.identifier = text().into_owned(),
+            b"_COMM" if entry.identifier.is_empty() => entry.identifier = text().into_owned(),
             b"PRIORITY" => entry.priority = text().parse().unwrap_or(6),
             b"MESSAGE" => entry.message = value.to_vec(),
             _ => {}
         }
     }
-    if let Some(unit) = subject.filter(|_| is_from_init) {
+    if let Some(unit) = subject.filter(|_| entry.process == 1) {
         (entry.unit, entry.system) = (unit, true);
     }
     Ok(Some(entry))

@@ -131,7 +131,8 @@ fn a_watcher_replaces_the_check_and_the_metrics_endpoint() {
         status.counters,
         Some(GuestCounters {
             requests: 4,
-            errors: 4
+            errors: 4,
+            ..GuestCounters::default()
         })
     );
     write(&daemon.machine.path("/ready"), "");

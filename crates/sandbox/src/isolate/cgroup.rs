@@ -22,7 +22,7 @@ mod memory;
 
 pub use delegation::{delegate_to_user, restart_in_user_scope};
 use memory::v1_memory_folder;
-pub use memory::{can_limit_memory, prepare_memory_limits};
+pub use memory::{can_limit_memory, prepare_memory_limits, v1_oom_counter};
 
 /// The child of a delegated group to which its processes move when it enables a controller.
 const DAEMON_GROUP: &str = "oast.daemon";

@@ -22,6 +22,8 @@ const APPROVAL: &str = "no author of an added commit or changed setting can appr
     keep another operator";
 const GATES: &str = "webhook and query gates are now asked until a rollout ends: make sure that they \
     keep passing";
+const LOG_ERRORS: &str = "in the next one, `logErrors` also counts the errors that services print: if \
+    they always print some, raise the gate's `floor` for that rollout";
 const IRREVERSIBLE: &str = "a run now fails if it lacks the commit for which an irreversible hook \
     ran: deploy such a version with `oast rollout start`";
 const COMMANDS: &str = "a tag or retry of an older commit now only publishes, and `oast rollout \
@@ -44,6 +46,13 @@ pub(super) fn rollout_steps(gates: &[&RolloutGate], app: Option<&AppSpec>) -> Ve
             APPROVAL,
         ),
         (gates.iter().any(is_asked), GATES),
+        (
+            app.is_some()
+                && gates
+                    .iter()
+                    .any(|gate| matches!(gate, RolloutGate::LogErrors(_))),
+            LOG_ERRORS,
+        ),
         (
             app.is_some_and(|app| app.commands.values().any(|one| one.irreversible)),
             IRREVERSIBLE,

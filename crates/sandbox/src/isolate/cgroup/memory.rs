@@ -45,6 +45,12 @@ pub(super) fn v1_memory_folder(group: &Cgroup) -> Option<PathBuf> {
     Some(farm.join(&group.name))
 }
 
+/// The file that counts a group's kills, if the sandbox cannot see them in its own hierarchy. It exists
+/// by the time that the sandbox's mounts are made.
+pub fn v1_oom_counter(group: &Cgroup) -> Option<PathBuf> {
+    Some(v1_memory_folder(group)?.join("memory.oom_control"))
+}
+
 /// This process's group in the v1 memory hierarchy, if it may create groups there.
 pub(super) fn v1_parent() -> Option<PathBuf> {
     let mount = v1_mount(&fs::read_to_string("/proc/self/mounts").ok()?)?;

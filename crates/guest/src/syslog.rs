@@ -1,0 +1,160 @@
+//! Passes the journal on to rsyslog in journald's place, with secrets masked and errors marked.
+//!
+//! Azure Monitor Agent sends what rsyslog receives. journald would forward each line as it was
+//! written, and a service's output always as `info`.
+
+use std::io;
+use std::os::unix::net::UnixDatagram;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use oast_guest_protocol::{layout, severity};
+
+use crate::mask::SecretMask;
+use crate::system::journal::JournalEntry;
+use crate::system::machine::GuestMachine;
+use crate::system::sys;
+
+/// Where systemd listens for rsyslog.
+const SOCKET: &str = "/run/systemd/journal/syslog";
+/// Without the socket, a daemon with one of these files reads the journal itself.
+const CONFIGURATIONS: [&str; 2] = ["/etc/rsyslog.conf", "/etc/syslog-ng/syslog-ng.conf"];
+/// How long a full socket may hold up the counting. After that, lines are dropped until it has room.
+const PATIENCE: Duration = Duration::from_secs(5);
+const LINE_MAX: usize = 16 << 10;
+const ERROR_PRIORITY: u8 = 3;
+
+pub(crate) struct SyslogForwarder {
+    /// `None` if errors can only be repeated in the journal, with their level.
+    socket: Option<(UnixDatagram, PathBuf)>,
+    /// The lines that rsyslog has not taken since it last took one.
+    dropped: u64,
+}
+
+impl SyslogForwarder {
+    /// `None` if the image has no syslog daemon. systemd creates the socket before any service starts.
+    pub(crate) fn find(machine: &GuestMachine) -> Option<Self> {
+        let open = |path: PathBuf| {
+            let socket = UnixDatagram::unbound().ok()?;
+            socket.set_write_timeout(Some(PATIENCE)).ok()?;
+            Some((socket, path))
+        };
+        let socket = Some(machine.path(SOCKET)).filter(|path| path.exists());
+        let socket = socket.and_then(open);
+        let has_daemon = CONFIGURATIONS.iter().any(|it| machine.path(it).exists());
+        (socket.is_some() || has_daemon).then_some(Self { socket, dropped: 0 })
+    }
+
+    pub(crate) fn forward(&mut self, entry: &JournalEntry, is_service: bool, mask: &SecretMask) {
+        let Some((socket, path)) = &self.socket else {
+            return repeated_error(entry, is_service, mask)
+                .into_iter()
+                .for_each(sys::log);
+        };
+        // rsyslog reads the kernel's lines itself.
+        if entry.is_from_kernel {
+            return;
+        }
+        let send = || -> io::Result<usize> {
+            socket.set_nonblocking(self.dropped > 0)?;
+            socket.send_to(syslog_message(entry, is_service, mask).as_bytes(), path)
+        };
+        match (send(), self.dropped) {
+            (Err(_), _) => self.dropped += 1,
+            (Ok(_), 0) => {}
+            (Ok(_), count) => {
+                self.dropped = 0;
+                sys::log(format_args!(
+                    "<4>rsyslog did not take {count} lines, which are only in the journal."
+                ));
+            }
+        }
+    }
+}
+
+fn priority_of(entry: &JournalEntry, is_service: bool) -> u8 {
+    match is_service && severity::is_error(entry.priority, &entry.message) {
+        true => entry.priority.min(ERROR_PRIORITY),
+        false => entry.priority,
+    }
+}
+
+fn repeated_error(entry: &JournalEntry, is_service: bool, mask: &SecretMask) -> Option<String> {
+    (priority_of(entry, is_service) != entry.priority).then(|| {
+        let line = mask.line(&entry.message, LINE_MAX).replace('\n', " ");
+        format!("<{ERROR_PRIORITY}>{}: {line}", entry.unit)
+    })
+}
+
+/// rsyslog dates the line itself, as it does journald's.
+fn syslog_message(entry: &JournalEntry, is_service: bool, mask: &SecretMask) -> String {
+    let code = u32::from(entry.facility) * 8 + u32::from(priority_of(entry, is_service).min(7));
+    let is_plain = |c: &char| c.is_ascii_graphic() && !"[]:".contains(*c);
+    let name = mask.line(entry.identifier.as_bytes(), LINE_MAX);
+    let name: String = name.chars().filter(is_plain).take(64).collect();
+    let process = match is_service {
+        true => entry.process.saturating_add(layout::SERVICE_PROCESS_OFFSET),
+        false => entry.process,
+    };
+    let text = mask.line(&entry.message, LINE_MAX);
+    format!("<{code}>{name}[{process}]: {text}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_dropped_and_counted_only_while_rsyslog_is_away() {
+        let root = tempfile::tempdir().unwrap();
+        let machine = GuestMachine::at(root.path());
+        assert!(SyslogForwarder::find(&machine).is_none());
+        let path = machine.path(SOCKET);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        drop(UnixDatagram::bind(&path).unwrap());
+        let mut forwarder = SyslogForwarder::find(&machine).unwrap();
+        let (entry, mask) = (JournalEntry::default(), SecretMask::default());
+        forwarder.forward(&entry, false, &mask);
+        assert_eq!(forwarder.dropped, 1);
+        std::fs::remove_file(&path).unwrap();
+        let rsyslog = UnixDatagram::bind(&path).unwrap();
+        forwarder.forward(&entry, false, &mask);
+        assert_eq!(forwarder.dropped, 0);
+        assert_eq!(rsyslog.recv(&mut [0; 64]).unwrap(), "<0>[0]: ".len());
+    }
+
+    #[test]
+    fn a_services_error_gets_its_level_and_every_line_is_masked() {
+        let mask = SecretMask::new([&b"walnut-7"[..]].into_iter());
+        for (priority, text, is_service, expected) in [
+            (
+                6,
+                "ERROR bad walnut-7",
+                true,
+                "<27>web[10000042]: ERROR bad ***",
+            ),
+            (
+                6,
+                r#"{"level":50}"#,
+                true,
+                r#"<27>web[10000042]: {"level":50}"#,
+            ),
+            (2, "gone", true, "<26>web[10000042]: gone"),
+            (6, "0 errors", true, "<30>web[10000042]: 0 errors"),
+            (6, "ERROR walnut-7", false, "<30>web[42]: ERROR ***"),
+        ] {
+            let entry = JournalEntry {
+                identifier: "w e]b:".to_owned(),
+                facility: 3,
+                process: 42,
+                priority,
+                message: text.into(),
+                ..JournalEntry::default()
+            };
+            assert_eq!(syslog_message(&entry, is_service, &mask), expected);
+            let repeated = expected.strip_prefix("<27>web[10000042]");
+            let repeated = repeated.map(|rest| format!("<3>{rest}"));
+            assert_eq!(repeated_error(&entry, is_service, &mask), repeated);
+        }
+    }
+}
