@@ -9,9 +9,10 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use futures_util::future::BoxFuture;
+use oast_guest_protocol::GuestCounters;
 use oast_sandbox::netns::NamespaceDialer;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
@@ -56,6 +57,7 @@ pub struct PoolBackend {
     draining: AtomicBool,
     active: watch::Sender<u32>,
     accepted: AtomicU64,
+    requests: Mutex<GuestCounters>,
     failed_dials: AtomicU32,
     /// Notified when a connection was refused or the target changed, so that the health check
     /// probes immediately.
@@ -93,6 +95,7 @@ impl PoolBackend {
             draining: AtomicBool::new(draining),
             active: watch::Sender::new(0),
             accepted: AtomicU64::new(0),
+            requests: Mutex::default(),
             failed_dials: AtomicU32::new(0),
             suspect: Notify::new(),
             cut: RwLock::new(CancellationToken::new()),
@@ -239,6 +242,11 @@ impl PoolBackend {
     #[must_use]
     pub fn accepted(&self) -> u64 {
         self.accepted.load(Ordering::Relaxed)
+    }
+
+    /// The HTTP requests through the balancer since the process started.
+    pub(super) fn requests(&self) -> MutexGuard<'_, GuestCounters> {
+        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Completes when no connection is left.

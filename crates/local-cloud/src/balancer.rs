@@ -34,8 +34,10 @@ use oast_daemon::task::{TaskPolicy, TaskRegistry};
 
 use super::backend::{ConnectionGuard, PoolBackend};
 use keep_alive::HttpTurns;
+use requests::RequestMeter;
 
 mod keep_alive;
+mod requests;
 
 /// The timeout for connecting to a local instance.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -216,8 +218,8 @@ impl BackendPool {
         };
         let _ = server.set_nodelay(true);
         entered.count();
-        let is_draining = || entered.backend.is_draining();
-        match relay_both_ways(client, server, &is_draining, &entered.cut, &*self.clock).await {
+        let backend = Some(&*entered.backend);
+        match relay_both_ways(client, server, backend, &entered.cut, &*self.clock).await {
             RelayEnd::Closed | RelayEnd::ClientGone => {}
             RelayEnd::Cut => {
                 self.counters.cut.fetch_add(1, Ordering::Relaxed);
@@ -358,7 +360,7 @@ pub async fn run_direct(
             let never = CancellationToken::new();
             tokio::select! {
                 () = stop.cancelled() => {}
-                _ = relay_both_ways(client, server, &|| false, &never, &*clock) => {}
+                _ = relay_both_ways(client, server, None, &never, &*clock) => {}
             }
         });
     }
@@ -377,20 +379,24 @@ enum RelayEnd {
     Cut,
 }
 
-/// Relays bytes in both directions until both sides have closed or the connection is cut.
+/// Relays bytes in both directions until both sides have closed or the connection is cut. `backend` is
+/// absent for a direct connection, which is neither drained nor counted.
 async fn relay_both_ways(
     mut client: TcpStream,
     mut server: TcpStream,
-    is_draining: &(dyn Fn() -> bool + Sync),
+    backend: Option<&PoolBackend>,
     cut: &CancellationToken,
     clock: &dyn Clock,
 ) -> RelayEnd {
     let (moved, turns) = (RelayActivity::default(), HttpTurns::default());
+    let meter = RequestMeter::new(backend);
     let outcome = {
         let (mut from_client, mut to_client) = client.split();
         let (mut from_server, mut to_server) = server.split();
         let up = async {
             relay_one_way(&mut from_client, &mut to_server, |bytes| {
+                meter.on_client_bytes(bytes, clock.monotonic());
+                bytes.first()?;
                 moved.record_transfer(true);
                 turns.on_client_bytes(bytes);
                 None
@@ -403,8 +409,10 @@ async fn relay_both_ways(
         };
         let down = async {
             relay_one_way(&mut from_server, &mut to_client, |bytes| {
+                meter.on_server_bytes(bytes, clock.monotonic());
+                bytes.first()?;
                 moved.record_transfer(false);
-                turns.on_server_bytes(bytes, is_draining())
+                turns.on_server_bytes(bytes, backend.is_some_and(PoolBackend::is_draining))
             })
             .await
             .map_err(|side| match side {
@@ -424,6 +432,7 @@ async fn relay_both_ways(
         }
     };
     if matches!(outcome, RelayEnd::ServerBroke) {
+        meter.on_server_bytes(&[], clock.monotonic());
         // The response may be truncated, and an orderly close would hide that from the client.
         reset_on_close(&client);
     }
@@ -435,7 +444,7 @@ enum RelaySide {
     Write,
 }
 
-/// `inspect` sees each piece, and may return another to send.
+/// `inspect` sees each piece, and may return another to send. It sees the end as an empty piece.
 async fn relay_one_way(
     from: &mut (impl AsyncReadExt + Unpin),
     to: &mut (impl AsyncWriteExt + Unpin),
@@ -444,11 +453,11 @@ async fn relay_one_way(
     let mut buffer = vec![0; BUFFER];
     loop {
         let n = from.read(&mut buffer).await.map_err(|_| RelaySide::Read)?;
+        let replacement = inspect(&buffer[..n]);
         if n == 0 {
             // Forward the half-close, because the other direction may still deliver a response.
             return to.shutdown().await.map_err(|_| RelaySide::Write);
         }
-        let replacement = inspect(&buffer[..n]);
         to.write_all(replacement.as_deref().unwrap_or(&buffer[..n]))
             .await
             .map_err(|_| RelaySide::Write)?;

@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use oast_guest_protocol::GuestCounters;
+
 use super::backend::BackendHealth;
 use super::balancer::BalancerCounts;
 use super::record::{Etag, InstanceRecord};
@@ -44,6 +46,8 @@ pub struct LocalInstanceView {
     pub drained: bool,
     /// Connections through the balancer.
     pub connections: u32,
+    /// The HTTP requests through the balancer since this process came up.
+    pub requests: GuestCounters,
     /// An address that reaches the instance without the balancer.
     pub direct: Option<SocketAddr>,
     /// An address that reaches its guest daemon, while it runs and has one.

@@ -180,6 +180,12 @@ pub(super) fn instance_to_wire(view: &LocalInstanceView) -> wire::Instance {
         draining: record.draining,
         drained: view.drained,
         connections: view.connections,
+        requests: Some(wire::BalancedRequests {
+            total: view.requests.requests,
+            failed: view.requests.errors,
+            total_micros: view.requests.durations.total_micros,
+            within: view.requests.durations.within.into(),
+        }),
         direct_address: view.direct.map(|a| a.to_string()).unwrap_or_default(),
         boot_mode: boot_mode(view.mode).into(),
         replaced_count: record.replaced_count,

@@ -324,6 +324,7 @@ impl CloudInstance {
             reason,
             drained: self.drained,
             connections: self.backend.active(),
+            requests: *self.backend.requests(),
             direct: self.direct,
             daemon: self.daemon.filter(|_| has_daemon),
             mode: self.mode,
