@@ -14,6 +14,7 @@
 mod app_tokens;
 mod claims;
 mod failed_decisions;
+mod figures;
 mod folder_workers;
 mod heartbeats;
 mod inventory;
@@ -59,6 +60,7 @@ use tonic::Status;
 use tracing::{debug, info, warn};
 
 use self::live_state::{LeaderSight, WorkerSight};
+use crate::figures::meter::FleetMeter;
 use crate::ledger_client::{AppliedWrite, LedgerClient, WriteError};
 use crate::provenance::ProvenanceSigner;
 use crate::secrets::SecretStore;
@@ -159,6 +161,8 @@ pub struct LeaderService {
     /// Rate-limit budgets for cloud calls.
     calls: Mutex<TermBudget>,
     shells: PendingShells,
+    /// The figures that are not stored yet. They outlive the term.
+    fleet_meters: Mutex<figures::FleetMeters>,
     /// Slots reserved by submissions.
     returned: Arc<ReturnedSlots>,
     wake: Arc<Notify>,
@@ -202,6 +206,7 @@ impl LeaderService {
             claims: Mutex::default(),
             calls: Mutex::default(),
             shells: PendingShells::default(),
+            fleet_meters: Mutex::default(),
             returned: Arc::default(),
             wake: Arc::default(),
         })
@@ -551,6 +556,14 @@ impl LeaderSight for LeaderService {
         let observation = reconciler.term_state().observation(fleet);
         observation
             .map(|observation| observation.releases.clone())
+            .unwrap_or_default()
+    }
+
+    fn unstored_figures(&self, fleet: &FleetName) -> Vec<wire::FigureMinute> {
+        let meters = self.fleet_meters();
+        meters
+            .get(fleet)
+            .map(FleetMeter::unstored)
             .unwrap_or_default()
     }
 

@@ -25,6 +25,7 @@ mod cleanup_records;
 pub mod config;
 pub mod decoders;
 pub mod export;
+mod figures;
 mod gauges;
 pub mod git;
 pub mod leader;

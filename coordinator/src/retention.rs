@@ -27,6 +27,7 @@ use oast_replication::store::state::{HistoryReader, StateError, is_tombstone};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::figures::first_kept_day;
 use crate::ledger_client::{FarmView, LedgerClient};
 use crate::state_machine::ArchivedRecord;
 
@@ -218,8 +219,10 @@ impl HistoryPruner {
     async fn prune_evidence(&self) {
         let store = self.store.clone();
         let before = self.clock.wall().as_millis().saturating_sub(EVIDENCE_MS);
+        let first_day = first_kept_day(self.clock.wall());
         let pruning = move || {
-            let evidence = store.prune_evidence(before);
+            let figures = store.prune_figures(first_day);
+            let evidence = store.prune_evidence(before).and(figures);
             store.prune_tails(before).and(evidence)
         };
         let pruned = self
@@ -233,7 +236,7 @@ impl HistoryPruner {
         };
         warn!(
             error,
-            "Failed to remove old evidence; will retry in the next sweep."
+            "Failed to remove old evidence, log tails or figures; will retry in the next sweep."
         );
     }
 

@@ -20,6 +20,14 @@ impl v1::TailFleetLogsRequest {
     }
 }
 
+impl v1::FleetLogLine {
+    /// The lines to display. A carriage return begins one too, so that it hides nothing.
+    pub fn parts(&self) -> impl Iterator<Item = &str> {
+        let lines = self.text.trim_end_matches(['\n', '\r']).split('\n');
+        lines.flat_map(|line| line.trim_matches('\r').split('\r'))
+    }
+}
+
 impl v1::FleetLogNotice {
     /// A notice without a count of dropped lines.
     pub fn new(kind: &str, text: String) -> v1::FleetLogNotice {

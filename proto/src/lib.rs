@@ -18,6 +18,7 @@ pub mod codec;
 pub mod commits;
 pub mod fault;
 pub mod fleet_logs;
+pub mod fleet_overview;
 pub mod insights;
 pub mod release;
 mod unary;

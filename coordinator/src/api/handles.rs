@@ -177,6 +177,8 @@ services! {
     /// `oast.v1.Diagnosis`.
     let diagnosis = DiagnosisApi(DiagnosisHandles) {
         pub(super) artifacts: ArtifactStore = cx.artifacts.clone(),
+        pub(super) commits: CommitsApi = commits.clone(),
+        pub(super) recent_figures: Arc<diagnosis::RecentFigures> = Arc::default(),
         pub(super) recent_evidence: Arc<diagnosis::RecentEvidence> = Arc::default(),
     }
     /// `oast.v1.Insights`, whose search asks three other services.

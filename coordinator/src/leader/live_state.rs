@@ -12,6 +12,7 @@ use oast_model::fleet::{ObservedFleet, ReleaseFigures};
 use oast_model::names::{FleetName, WorkerName};
 use oast_model::task::ShellOrder;
 use oast_model::time::Timestamp;
+use oast_proto::worker::v1::FigureMinute;
 use oast_proto::worker::v1::open_shell::Diagnosis;
 use tonic::Status;
 
@@ -50,6 +51,10 @@ pub trait LeaderSight: Send + Sync + 'static {
     }
     /// The figures of a fleet's releases, without the cost of copying its observation.
     fn release_figures(&self, _fleet: &FleetName) -> Vec<ReleaseFigures> {
+        Vec::new()
+    }
+    /// The minutes of a fleet's figures that the store may not have yet.
+    fn unstored_figures(&self, _fleet: &FleetName) -> Vec<FigureMinute> {
         Vec::new()
     }
     /// Connected workers as the scheduler sees them.

@@ -360,6 +360,8 @@ async fn run_member(
     );
     let listing = Arc::clone(&leader).take_late_inventories(shutdown.clone());
     tasks.spawn("late-inventories", TaskPolicy::SERVICE, listing);
+    let recording = Arc::clone(&leader).record_figures(shutdown.clone());
+    tasks.spawn("figures", TaskPolicy::SERVICE, recording);
     let store = artifacts.clone();
     let keeper = HistoryPruner::new(
         farm.clone(),

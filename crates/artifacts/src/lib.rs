@@ -25,6 +25,7 @@ pub mod conformance;
 mod contents;
 mod copy;
 mod evidence;
+mod figures;
 mod logs;
 mod manifest;
 mod nearby;
@@ -45,6 +46,7 @@ pub use blob::{BlobReader, ReadAt, StoredBlob};
 pub use contents::{ArtifactContents, ContentsError};
 pub use copy::{copy_object, same_object};
 pub use evidence::{EVIDENCE_BATCHES, EVIDENCE_PER_BATCH};
+pub use figures::FigureSegment;
 pub use logs::{
     LogCourier, LogReader, LogRecord, LogSegmentError, LogStream, LogWriter, MAX_PAYLOAD_BYTES,
     MAX_SEGMENT_BYTES, ReadLogs,

@@ -1,4 +1,4 @@
-//! Log gates: evaluates a Log Analytics query to a single value, or to counts by VM.
+//! Runs Log Analytics queries: for a gate's single value or counts by VM, and for a fleet's lines.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,11 +30,12 @@ pub(crate) fn workspace_problem(workspace: &str) -> Option<String> {
     })
 }
 
-impl LogWorkspaces {
+#[async_trait]
+impl LogQueryService for LogWorkspaces {
     async fn rows(&self, workspace: Option<&str>, query: &str) -> Result<Vec<Vec<Value>>, String> {
         let workspace = workspace.or(self.usual.as_deref()).ok_or(
-            "no workspace is configured: set the gate's `workspace` or the worker's \
-                 `azure.workspace`",
+            "no workspace is configured: set the worker's `azure.workspace`, or for a gate its \
+                 `workspace`",
         )?;
         if let Some(problem) = workspace_problem(workspace) {
             return Err(problem);
@@ -45,10 +46,7 @@ impl LogWorkspaces {
         };
         rows.map_err(|problem| problem.to_string())
     }
-}
 
-#[async_trait]
-impl LogQueryService for LogWorkspaces {
     async fn value(&self, workspace: Option<&str>, query: &str) -> MetricSample {
         match self.rows(workspace, query).await {
             Ok(rows) => single_value(&rows),

@@ -1,6 +1,8 @@
 //! Observed fleet state: instances and their versions, as a provider reports them.
 
 mod checks;
+mod durations;
+mod errors;
 mod figures;
 mod guest;
 mod history;
@@ -21,8 +23,10 @@ use crate::names::{ImageName, InstanceName, RegionName};
 use crate::pipeline::{HttpCheck, RolloutGate};
 use crate::resource;
 pub use checks::AssignedChecks;
+pub use durations::RequestDurations;
 pub use figures::{
-    CpuLoad, FleetLoad, InstanceFigures, QueriedLoad, ReleaseFigures, RequestCounts,
+    BalancedRequests, CpuLoad, ErrorExample, FleetLoad, InstanceFigures, QueriedLoad,
+    ReleaseFigures, RequestCounts,
 };
 pub use guest::{DaemonVersion, GuestReport, ServiceCondition, ServiceReport};
 pub use history::{FigureHistory, FigureIncreases};

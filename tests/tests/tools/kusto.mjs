@@ -18,12 +18,14 @@ const { GlobalState, KustoCode, Symbols } = globalThis.Kusto.Language;
 const STANDARD = "TimeGenerated:datetime, Computer:string, _ResourceId:string";
 const AZURE_TABLES = {
   Heartbeat: `${STANDARD}, Category:string, OSType:string, Resource:string, Version:string`,
-  Syslog: `${STANDARD}, Facility:string, ProcessName:string, SeverityLevel:string, SyslogMessage:string`,
+  Syslog: `${STANDARD}, Facility:string, ProcessID:int, ProcessName:string, SeverityLevel:string, SyslogMessage:string`,
   Event: `${STANDARD}, EventID:int, EventLevel:int, EventLevelName:string, RenderedDescription:string, Source:string`,
   Perf: `${STANDARD}, ObjectName:string, CounterName:string, InstanceName:string, CounterValue:real`,
 };
-// What the worker reads from each row of a gate's query.
+// What the worker reads from each row of a gate's query, and of that for a fleet's lines.
 const GATE_COLUMNS = "Resource:string, Minutes:long, ErrorCount:long, SilentSeconds:long";
+const LINE_COLUMNS = "Micros:long, Instance:string, Version:string, ProcessName:string, IsError:bool, Text:string";
+const workerColumns = (path) => (path.includes("/gate") ? GATE_COLUMNS : path.includes("/fleet-logs") ? LINE_COLUMNS : undefined);
 
 const template = JSON.parse(readFileSync(templatePath, "utf8"));
 const read = (path) => readFileSync(join(root, path), "utf8");
@@ -69,8 +71,8 @@ function check(source, place, query, { globals = workspace, columns } = {}) {
 }
 
 for (const path of filesIn("deploy/log-analytics", ".kql")) {
-  const isGate = path.includes("/gate");
-  check(isGate ? "gate" : "files", path, read(path), isGate ? { columns: GATE_COLUMNS } : {});
+  const columns = workerColumns(path);
+  check(columns ? "gate" : "files", path, read(path), { columns });
 }
 // Blank lines separate the queries of an example, which share its `let` statements.
 for (const path of filesIn("examples", ".kql")) {
@@ -93,7 +95,7 @@ for (const { properties: rule } of resources("Microsoft.Insights/dataCollectionR
 }
 const inWorkbook = objectsIn(template.variables.workbook).filter((one) => one.query);
 for (const one of inWorkbook) check("workbook", `the workbook's ${one.title ?? one.name}`, one.query);
-for (const path of filesIn("deploy/log-analytics", ".kql").filter((path) => !path.includes("/gate"))) {
+for (const path of filesIn("deploy/log-analytics", ".kql").filter((path) => !workerColumns(path))) {
   if (!inWorkbook.some((one) => one.query === read(path))) failures.push(`${path}: the template's workbook does not have this text`);
 }
 

@@ -10,6 +10,7 @@
 pub(crate) mod exec;
 mod inventory;
 mod logs;
+mod workspace;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -148,8 +149,15 @@ impl DiagnosisService {
             fleet: &request.fleet,
         };
         let merger = LogMerger::new(&journals, request, &*self.clock, &self.lines);
+        let older = async {
+            let Some((watch, prefix)) = self.observer.watch_of(&request.fleet) else {
+                return v1::FleetLogLines::default();
+            };
+            workspace::workspace_lines(self.observer.log_service(), (&watch, &prefix), request)
+                .await
+        };
         tokio::select! {
-            last = merger.run(&call.to) => last,
+            last = merger.run(&call.to, older) => last,
             // The leader sends nothing, so the user has disconnected.
             _ = call.from.message() => Up::Exit(0),
         }

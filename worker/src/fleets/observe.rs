@@ -246,6 +246,18 @@ impl FleetObserver {
         &self.inner.options.providers
     }
 
+    /// The service that runs log queries.
+    pub(crate) fn log_service(&self) -> Option<&dyn LogQueryService> {
+        self.inner.options.logs.as_deref()
+    }
+
+    /// A fleet's watch, and what the resource IDs of its VMs start with.
+    pub(crate) fn watch_of(&self, fleet: &str) -> Option<(FleetWatch, String)> {
+        let state = self.state();
+        let prefix = log_errors::group_prefix(state.newest.get(fleet)?);
+        Some((state.fleets.get(fleet)?.spec.clone(), prefix))
+    }
+
     /// The status streams of a watched fleet, for logs and commands. They last while it is held.
     pub(crate) fn streams_of(&self, fleet: &str) -> Option<StatusStreams> {
         self.state().streams.get(fleet).cloned()
@@ -431,7 +443,9 @@ impl FleetWatcher {
                     next_sample = time + SAMPLE_INTERVAL;
                     if let Some(now) = &observation {
                         let pause = figures_interval(&streams);
-                        let is_changed = self.sampler.sample(time, pause, &self.spec, &self.view(now));
+                        let mut view = self.view(now);
+                        figures::add_balanced_requests(&self.spec.fleet, now, &mut view);
+                        let is_changed = self.sampler.sample(time, pause, &self.spec, &view);
                         // Otherwise the next figures carry it.
                         if is_changed && !follows {
                             self.publish_readings(now, &readings);

@@ -155,6 +155,16 @@ pub trait LogQueryService: std::fmt::Debug + Send + Sync + 'static {
         workspace: Option<&str>,
         query: &str,
     ) -> Result<BTreeMap<String, LogCounts>, String>;
+
+    /// Runs any query.
+    ///
+    /// # Errors
+    /// Why there is no complete result.
+    async fn rows(
+        &self,
+        workspace: Option<&str>,
+        query: &str,
+    ) -> Result<Vec<Vec<serde_json::Value>>, String>;
 }
 
 /// Percent-encodes text for use in a URL.

@@ -180,6 +180,8 @@ pub struct InstanceObservation {
     pub drained: bool,
     /// Connections through the balancer.
     pub connections: u32,
+    /// Its requests, if the balancer counts them.
+    pub requests: Option<Box<oast_model::fleet::BalancedRequests>>,
     /// Its direct address, which bypasses the load balancer.
     pub direct: Option<SocketAddr>,
     /// Reimages accepted since it was created.

@@ -4,12 +4,14 @@
 //! logs, exec   member -> leader -> the worker that watches the fleet -> guest daemons
 //! stored logs  member -> leader -> artifact store
 //! usage        member -> the leader's observation
+//! overview     member -> leader -> artifact store, and the minute that is open
 //! evidence     any member -> artifact store
 //! ```
 
 mod evidence;
 mod exec;
 mod logs;
+mod overview;
 mod usage;
 
 use oast_ledger::state::{FleetRecord, Ledger};
@@ -23,6 +25,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use crate::api::auth::request_caller;
 use crate::api::{DiagnosisApi, ResponseStream, status};
 pub(crate) use evidence::RecentEvidence;
+pub(crate) use overview::RecentFigures;
 
 impl Diagnosis for DiagnosisApi {
     type TailFleetLogsStream = ResponseStream<v1::FleetLogLines>;
@@ -54,6 +57,15 @@ impl Diagnosis for DiagnosisApi {
         let caller = request_caller(&request)?;
         let usage = self.fleet_usage(&caller, request.into_inner()).await?;
         Ok(Response::new(usage))
+    }
+
+    async fn get_fleet_overview(
+        &self,
+        request: Request<v1::GetFleetOverviewRequest>,
+    ) -> Result<Response<v1::FleetOverview>, Status> {
+        let caller = request_caller(&request)?;
+        let overview = self.fleet_overview(&caller, request.into_inner()).await?;
+        Ok(Response::new(overview))
     }
 
     async fn list_evidence(

@@ -1,6 +1,7 @@
-//! Converts a fleet's failures and recoveries.
+//! Converts a fleet's failures, recoveries and failed jobs.
 
-use oast_ledger::state::{FleetRecord, IncidentEvent};
+use oast_ledger::state::{CommandExecution, ExecutionCause, FleetRecord, IncidentEvent};
+use oast_model::task::CommandEnd;
 use oast_proto::v1;
 
 /// Newest first.
@@ -14,5 +15,35 @@ pub(super) fn fleet_events(fleet: &FleetRecord) -> Vec<v1::FleetEvent> {
             error_line: report.and_then(|it| it.line.clone()).unwrap_or_default(),
         }
     };
-    fleet.incidents.events.iter().rev().map(convert).collect()
+    let incidents = fleet.incidents.events.iter().rev().map(convert);
+    let mut events: Vec<v1::FleetEvent> = incidents.collect();
+    let mut jobs: Vec<Option<&str>> = Vec::new();
+    // A job that runs every minute would otherwise fill the list.
+    for execution in fleet.commands.executions.iter().rev() {
+        if !jobs.contains(&execution.command.name())
+            && let Some(event) = job_failure(execution)
+        {
+            jobs.push(execution.command.name());
+            events.push(event);
+        }
+    }
+    events.sort_by_key(|event| std::cmp::Reverse(event.at_ms));
+    events
+}
+
+fn job_failure(execution: &CommandExecution) -> Option<v1::FleetEvent> {
+    let (at, end) = execution.ended.as_ref()?;
+    let has_failed = !matches!(end, CommandEnd::Succeeded | CommandEnd::Cancelled { .. });
+    let mut end =
+        Some(end.clone()).filter(|_| has_failed && execution.cause == ExecutionCause::Job)?;
+    let error_line = match &mut end {
+        CommandEnd::Failed { line, .. } => std::mem::take(line),
+        _ => String::new(),
+    };
+    Some(v1::FleetEvent {
+        at_ms: at.as_millis(),
+        state: "job_failed".to_owned(),
+        reason: format!("{} {end}", execution.command.name()?),
+        error_line,
+    })
 }

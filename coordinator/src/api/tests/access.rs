@@ -625,6 +625,17 @@ async fn diagnosis(table: &mut Table) {
         diagnosis.get_fleet_usage,
         usage()
     );
+    let overview = || v1::GetFleetOverviewRequest {
+        fleet: fleet(),
+        hours: 0,
+    };
+    row!(
+        table,
+        "Diagnosis.GetFleetOverview",
+        "-nnyyyy",
+        diagnosis.get_fleet_overview,
+        overview()
+    );
     let evidence = || v1::ListEvidenceRequest {
         fleet: fleet(),
         ..v1::ListEvidenceRequest::default()

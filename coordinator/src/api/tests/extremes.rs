@@ -12,7 +12,7 @@ use oast_ledger::rollout::{
 use oast_ledger::state::{Command, CommandReply, CommandRequest, Ledger};
 use oast_model::fleet::{
     CpuLoad, FigureHistory, GateOutcome, GateReading, GateValues, GuestReport, InstanceFigures,
-    InstanceView, ObservedFleet, QueriedLoad, RequestCounts,
+    InstanceView, ObservedFleet, QueriedLoad, RequestCounts, RequestDurations,
 };
 use oast_model::gates::{
     CanaryEvidence, FLOOR, LogCounts, SampleCounts, compare, compare_log_errors, judge_canary,
@@ -181,8 +181,12 @@ fn sample(seconds: u64, count: u64) -> ObservedFleet {
             total: count,
             errors: count,
         }),
-        scrape_error: None,
-        last_error: None,
+        durations: Some(Box::new(RequestDurations {
+            count,
+            total_micros: count,
+            within: RequestDurations::BOUNDS_MICROS.map(|_| count),
+        })),
+        ..InstanceFigures::default()
     };
     let guest = Some(GuestReport {
         figures: Some(figures),

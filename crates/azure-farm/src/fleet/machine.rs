@@ -378,6 +378,7 @@ impl FleetMachine {
             drained: out.is_some_and(drained),
             // Azure does not report connection counts.
             connections: 0,
+            requests: None,
             direct: self.address(record.port),
             replaced: self.replaced,
             zone: self.zone.clone(),

@@ -289,6 +289,7 @@ impl UniformSet<'_> {
             drained: out_for.is_some_and(is_drained),
             // Azure does not report connection counts.
             connections: 0,
+            requests: None,
             direct: member
                 .and_then(|member| member.address)
                 .map(|at| SocketAddr::new(at, record.port)),

@@ -309,9 +309,9 @@ catalogue! {
     ReleaseErrorLines = Counter, "oast_release_error_lines_total", ["team", "fleet", "release"],
         "Error lines logged by a release's services.";
     ReleaseRequests = Counter, "oast_release_requests_total", ["team", "fleet", "release"],
-        "Requests served by a release, as reported by its fleet's `metrics` endpoint.";
+        "Requests served by a release, as counted by its fleet's `metrics` endpoint or local balancer.";
     ReleaseRequestErrors = Counter, "oast_release_request_errors_total", ["team", "fleet", "release"],
-        "Failed requests of a release, as reported by its fleet's `metrics` endpoint.";
+        "Failed requests of a release, as counted by its fleet's `metrics` endpoint or local balancer.";
     FleetSettingsRevision = Gauge, "oast_fleet_settings_revision", ["team", "fleet"],
         "The settings revision of the fleet's stable release; 0 without settings.";
     FleetOutdatedSecrets = Gauge, "oast_fleet_outdated_secrets", ["team", "fleet"],

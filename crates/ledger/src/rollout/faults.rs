@@ -242,7 +242,7 @@ impl<'a> ExaminedFleet<'a> {
         Some(match is_killed {
             true => FaultReport {
                 fault: FleetFault::OutOfMemory { instance, service },
-                line: self.logged_error(),
+                line: None,
             },
             false => FaultReport {
                 fault: FleetFault::Exits {

@@ -26,6 +26,12 @@ impl LogQuery {
         "../../../../deploy/log-analytics/gate-baseline.kql"
     ));
 
+    /// Takes `Fleet`, `Teams`, `Prefix`, `Since`, `Until`, `Instances`, `Units`, `Version`, `Search` and
+    /// `Count`.
+    pub const FLEET_LOGS: LogQuery = LogQuery(include_str!(
+        "../../../../deploy/log-analytics/fleet-logs.kql"
+    ));
+
     /// The query with these parameters. A value cannot leave its string.
     pub fn with(self, parameters: &[(&str, &str)]) -> String {
         let mut parts = self.0.split("'{");

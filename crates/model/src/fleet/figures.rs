@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::RequestDurations;
 use crate::pipeline::Decimal;
 
 /// One sample of an instance's selected services. Counters start at zero with each boot.
@@ -31,6 +32,38 @@ pub struct InstanceFigures {
     /// The services' latest error line of the last minute. The leader gets only one per release.
     #[serde(skip)]
     pub last_error: Option<String>,
+    /// Examples of its errors. The leader gets them per release.
+    #[serde(skip)]
+    pub error_kinds: Vec<ErrorExample>,
+    /// It had more kinds of errors than that.
+    #[serde(skip)]
+    pub lacks_error_kinds: bool,
+    /// The durations that the service reports. The leader gets them per release.
+    #[serde(skip)]
+    pub durations: Option<Box<RequestDurations>>,
+    /// What its load balancer has counted. Gates do not read it.
+    #[serde(skip)]
+    pub balanced: Option<Box<BalancedRequests>>,
+}
+
+/// A line that stands for all errors of its kind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ErrorExample {
+    /// Equal for lines that differ only in their times, numbers and IDs.
+    pub kind: u64,
+    /// With secrets masked.
+    pub line: String,
+    /// It only repeats that something has failed, as an access log does.
+    pub is_echo: bool,
+}
+
+/// The requests that a load balancer has passed to an instance. They go on counting across its boots.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BalancedRequests {
+    /// Those that failed.
+    pub errors: u64,
+    /// All of them.
+    pub durations: RequestDurations,
 }
 
 /// A service's own counters. They start again when the service does.
@@ -60,6 +93,10 @@ pub struct ReleaseFigures {
     pub instances: u32,
     /// Their memory now.
     pub memory_bytes: u64,
+    /// The memory of the one that has most.
+    pub largest_memory_bytes: u64,
+    /// The time that the counters cover, summed over the instances. Older workers omit it.
+    pub measured_ms: u64,
     /// CPU time.
     pub cpu_ms: u64,
     /// Exits that nobody asked for.
@@ -68,11 +105,18 @@ pub struct ReleaseFigures {
     pub oom_kills: u64,
     /// Log lines that report an error.
     pub error_lines: u64,
-    /// The services' own counters, if they were ever read.
+    /// The services' own counters if they were ever read, or else those of their load balancer.
     pub requests: Option<RequestCounts>,
     /// Their increase in the last minute. Older workers omit it.
     pub recent_requests: Option<RequestCounts>,
-    /// An error line that one of its instances wrote in the last minute, with secrets masked.
+    /// How long the requests took.
+    pub durations: RequestDurations,
+    /// Examples of the kinds of errors that its instances report now, with secrets masked.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub error_kinds: Vec<String>,
+    /// They have more kinds than that.
+    pub lacks_error_kinds: bool,
+    /// The recent error line whose kind is newest to the fleet, with secrets masked.
     pub last_error: Option<String>,
 }
 

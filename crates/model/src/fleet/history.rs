@@ -4,9 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use super::errors::{CurrentErrors, KnownErrors};
 use super::{
-    CpuLoad, InstanceFigures, InstanceView, ObservedFleet, ReleaseFigures, ReleaseRef,
-    RequestCounts, SettingsRevision,
+    BalancedRequests, CpuLoad, InstanceFigures, InstanceView, ObservedFleet, ReleaseFigures,
+    ReleaseRef, RequestCounts, SettingsRevision,
 };
 use crate::names::InstanceName;
 use crate::resource::ScalePolicy;
@@ -48,6 +49,7 @@ struct ReleaseTrack {
     seen_at: Duration,
     /// The requests of each sample within [`RECENT`].
     recent: VecDeque<(Duration, RequestCounts)>,
+    errors: CurrentErrors,
 }
 
 /// The figures of one fleet over time.
@@ -59,6 +61,7 @@ pub struct FigureHistory {
     releases: BTreeMap<ReleaseRef, ReleaseTrack>,
     /// The instances in the latest increases.
     reporting: BTreeSet<InstanceName>,
+    known_errors: KnownErrors,
 }
 
 impl FigureHistory {
@@ -72,9 +75,14 @@ impl FigureHistory {
         let watched = now.saturating_sub(*self.began.get_or_insert(now));
         let mut previous_instances = std::mem::take(&mut self.instances);
         let mut increases = FigureIncreases::new();
-        for ReleaseTrack { sums, recent, .. } in self.releases.values_mut() {
+        for track in self.releases.values_mut() {
+            let sums = &mut track.sums;
             (sums.instances, sums.memory_bytes, sums.last_error) = (0, 0, None);
-            recent.retain(|(at, _)| now.saturating_sub(*at) < RECENT);
+            (sums.largest_memory_bytes, sums.lacks_error_kinds) = (0, false);
+            track.errors.expire(now);
+            track
+                .recent
+                .retain(|(at, _)| now.saturating_sub(*at) < RECENT);
         }
         for view in &observation.instances {
             let before = previous_instances.remove(&view.name);
@@ -107,7 +115,7 @@ impl FigureHistory {
             let increase = track.advance(now, figures);
             track.sample_cpu(view, scale);
             if now.saturating_sub(track.advanced_at) < SILENCE_MAX {
-                self.add_to_release(now, &track.release, &increase);
+                self.add_to_release(now, &track, &increase);
                 increases.insert(view.name.clone(), increase);
             }
             self.instances.insert(view.name.clone(), track);
@@ -117,14 +125,22 @@ impl FigureHistory {
         increases
     }
 
-    fn add_to_release(&mut self, now: Duration, release: &ReleaseRef, increase: &InstanceFigures) {
-        let track = self.releases.entry(release.clone()).or_default();
+    fn add_to_release(
+        &mut self,
+        now: Duration,
+        instance: &InstanceTrack,
+        increase: &InstanceFigures,
+    ) {
+        let counts_itself = instance.last.requests.is_some_and(|own| own.total > 0);
+        let track = self.releases.entry(instance.release.clone()).or_default();
         track.seen_at = now;
         let sums = &mut track.sums;
         // An instance's own processes can falsify its figures, so no sum may overflow.
         let add = |sum: &mut u64, more: u64| *sum = sum.saturating_add(more);
         sums.instances += 1;
         add(&mut sums.memory_bytes, increase.memory_bytes);
+        sums.largest_memory_bytes = sums.largest_memory_bytes.max(increase.memory_bytes);
+        add(&mut sums.measured_ms, increase.uptime_ms);
         add(&mut sums.cpu_ms, increase.cpu_ms);
         add(&mut sums.restarts, increase.restarts);
         add(&mut sums.oom_kills, increase.oom_kills);
@@ -132,7 +148,20 @@ impl FigureHistory {
         if sums.last_error.is_none() {
             sums.last_error.clone_from(&increase.last_error);
         }
-        if let Some(counts) = increase.requests {
+        sums.lacks_error_kinds |= increase.lacks_error_kinds;
+        for example in &increase.error_kinds {
+            sums.lacks_error_kinds |= !track.errors.record(now, example, &mut self.known_errors);
+        }
+        let balanced = increase.balanced.as_deref();
+        let durations = increase.durations.as_deref();
+        if let Some(durations) = durations.or_else(|| balanced.map(|it| &it.durations)) {
+            sums.durations.add(durations);
+        }
+        let balanced = balanced.filter(|_| !counts_itself).map(|it| RequestCounts {
+            total: it.durations.count,
+            errors: it.errors,
+        });
+        if let Some(counts) = balanced.or(increase.requests) {
             sums.requests.get_or_insert_default().add(counts);
             match track.recent.back_mut() {
                 Some((at, sample)) if *at == now => sample.add(counts),
@@ -160,6 +189,13 @@ impl FigureHistory {
             ReleaseFigures {
                 release: release.to_string(),
                 recent_requests: track.sums.requests.map(|_| recent),
+                error_kinds: track.errors.lines(),
+                last_error: track.sums.last_error.clone().map(|latest| {
+                    track
+                        .errors
+                        .likely_cause(&self.known_errors)
+                        .unwrap_or(latest)
+                }),
                 ..track.sums.clone()
             }
         };
@@ -212,7 +248,15 @@ impl InstanceTrack {
             None if last.uptime_ms == 0 => counts,
             None => RequestCounts::default(),
         });
+        // A service's durations begin with its counters, and the daemon carries them across restarts.
+        let has_baseline = last.requests.is_some() || last.uptime_ms == 0;
+        let durations = figures.durations.as_deref().or(last.durations.as_deref());
+        self.last.durations = durations.copied().map(Box::new);
+        let before = last.durations.as_deref().copied().unwrap_or_default();
+        let durations = durations.filter(|_| has_baseline);
         InstanceFigures {
+            durations: durations.map(|now| Box::new(now.since(&before))),
+            balanced: self.advance_balanced(last.balanced.as_deref()),
             uptime_ms: figures.uptime_ms.saturating_sub(last.uptime_ms),
             cpu_ms: figures.cpu_ms.saturating_sub(last.cpu_ms),
             restarts: figures.restarts.saturating_sub(last.restarts),
@@ -221,6 +265,24 @@ impl InstanceTrack {
             requests,
             ..figures.clone()
         }
+    }
+
+    /// The first reading includes earlier boots, and a later one may be older than the last.
+    fn advance_balanced(
+        &mut self,
+        last: Option<&BalancedRequests>,
+    ) -> Option<Box<BalancedRequests>> {
+        let readings = last.into_iter().chain(self.last.balanced.as_deref());
+        let newest = *readings.max_by_key(|it| it.durations.count)?;
+        self.last.balanced = Some(Box::new(newest));
+        let before = last.unwrap_or(&newest);
+        // A service that does not speak plain HTTP has no figures of requests.
+        (newest.durations.count > 0).then(|| {
+            Box::new(BalancedRequests {
+                errors: newest.errors.saturating_sub(before.errors),
+                durations: newest.durations.since(&before.durations),
+            })
+        })
     }
 
     fn is_warm(&self, scale: &ScalePolicy) -> bool {
@@ -301,6 +363,32 @@ mod tests {
         ObservedFleet {
             instances: [("a-0", 0), ("a-1", failed)].map(instance).into(),
             ..ObservedFleet::default()
+        }
+    }
+
+    #[test]
+    fn the_balancer_counts_for_a_service_without_counters_and_gates_see_none_of_it() {
+        for (has_counters, expected) in [(false, (60, 6)), (true, (60, 0))] {
+            let mut history = FigureHistory::default();
+            for (second, total) in [(0, 7_000), (1, 7_020), (2, 7_010), (3, 7_030)] {
+                let mut seen = fleet_at(second);
+                for view in &mut seen.instances {
+                    let figures = view.guest.as_mut().unwrap().figures.as_mut().unwrap();
+                    figures.requests = figures.requests.filter(|_| has_counters);
+                    let balanced = figures.balanced.get_or_insert_default();
+                    (balanced.durations.count, balanced.errors) = (total, total / 10);
+                }
+                let increases = history.record(Duration::from_secs(second), &seen, None);
+                assert!(
+                    increases
+                        .values()
+                        .all(|it| it.requests.is_some() == has_counters)
+                );
+            }
+            let release = history.releases().remove(0);
+            let RequestCounts { total, errors } = release.recent_requests.unwrap();
+            assert_eq!((total, errors), expected);
+            assert_eq!((release.durations.count, release.measured_ms), (60, 6_000));
         }
     }
 

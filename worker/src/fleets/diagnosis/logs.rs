@@ -40,7 +40,7 @@ const PAST_READERS: usize = 64;
 /// Time for the past lines of all instances.
 const PAST_LIMIT: Duration = Duration::from_secs(60);
 /// The most past lines that a request can ask for.
-const PAST_MAX: u32 = 10_000;
+pub(super) const PAST_MAX: u32 = 10_000;
 /// Maximum instances followed at once. Each takes a connection.
 const FOLLOWED_MAX: usize = 2_000;
 /// Time for the past lines of one instance.
@@ -117,12 +117,18 @@ impl<'a> LogMerger<'a> {
         }
     }
 
-    /// Sends the lines, and returns the stream's last message.
-    pub(super) async fn run(&self, to: &CallSender) -> Up {
+    /// Sends the lines, and returns the stream's last message. The leader merges the `older` ones.
+    pub(super) async fn run(
+        &self,
+        to: &CallSender,
+        older: impl Future<Output = v1::FleetLogLines>,
+    ) -> Up {
         let Some(sources) = self.selected() else {
             return Up::Moved(true);
         };
-        let (lines, mut notices) = self.past(&sources).await;
+        let ((mut lines, mut notices), older) = tokio::join!(self.past(&sources), older);
+        lines.extend(older.lines);
+        notices.extend(older.notices);
         let unreachable = std::mem::take(&mut self.state().unreachable);
         if let Some(notice) = unreachable_notice(&unreachable) {
             if unreachable.len() == sources.len() && lines.is_empty() && !self.asked.follow {
@@ -401,6 +407,7 @@ pub(crate) fn fleet_line(instance: &str, release: &str, line: GuestLogLine) -> v
         error: line.error,
         system: line.system,
         stored: false,
+        from_workspace: false,
     }
 }
 

@@ -3,15 +3,19 @@
 //! An application can take over its instance, so every text and list is cut to a limit here.
 
 use oast_guest_protocol::{
-    GuestExit, GuestMode, GuestService, GuestServiceState, GuestStatus, ProcessEnd,
+    GuestExit, GuestMode, GuestService, GuestServiceState, GuestStatus, ProcessEnd, cause,
+    error_kind,
 };
 use oast_model::fleet::{
-    GuestReport, InstanceFigures, RequestCounts, ServiceCondition, ServiceReport,
+    ErrorExample, GuestReport, InstanceFigures, RequestCounts, RequestDurations, ServiceCondition,
+    ServiceReport,
 };
 use oast_model::time::Timestamp;
 
 /// The most services in a report.
 const SERVICES_MAX: usize = 64;
+/// The most examples of errors in a report.
+const ERROR_KINDS_MAX: usize = 16;
 /// The most characters of a name.
 const NAME_MAX: usize = 64;
 /// The most characters of a line.
@@ -109,6 +113,20 @@ fn instance_figures(status: &GuestStatus) -> InstanceFigures {
         let all = status.services.iter().map(figure);
         all.fold(0, u64::saturating_add)
     };
+    let durations = status.counters.map(|counters| counters.durations);
+    // An older daemon picks no examples.
+    let examples = status
+        .error_kinds
+        .iter()
+        .take(ERROR_KINDS_MAX)
+        .chain(&status.last_error);
+    let examples = examples
+        .map(|line| one_line(line))
+        .map(|line| ErrorExample {
+            kind: error_kind(&line),
+            is_echo: cause::is_echo(&line),
+            line,
+        });
     InstanceFigures {
         uptime_ms: status.uptime_ms,
         cpu_ms: sum(|one| one.cpu_micros) / 1000,
@@ -124,6 +142,16 @@ fn instance_figures(status: &GuestStatus) -> InstanceFigures {
         }),
         scrape_error: status.counters_problem.as_deref().map(one_line),
         last_error: status.last_error.as_deref().map(one_line),
+        error_kinds: examples.collect(),
+        lacks_error_kinds: status.lacks_error_kinds,
+        durations: durations.filter(|it| it.count > 0).map(|it| {
+            Box::new(RequestDurations {
+                count: it.count,
+                total_micros: it.total_micros,
+                within: it.within,
+            })
+        }),
+        balanced: None,
     }
 }
 
@@ -135,4 +163,17 @@ fn cpu_now(previous: &GuestReport, now: &InstanceFigures) -> Option<u32> {
     }
     let used = now.cpu_ms.checked_sub(before.cpu_ms)?;
     u32::try_from(used.saturating_mul(1000) / passed).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn daemons_and_the_farm_have_the_same_buckets() {
+        assert_eq!(
+            oast_guest_protocol::DURATION_BOUNDS_MICROS,
+            RequestDurations::BOUNDS_MICROS
+        );
+    }
 }

@@ -19,7 +19,9 @@ use oast_model::resource::{FleetSpec, ScalePolicy, ScaleQuery};
 
 use super::earlier::{earlier_instances, failure_of};
 use super::measure::{GateHistory, GateResult};
+use crate::fleets::fleet::named_instances;
 use crate::fleets::probe::{InstanceSelection, MetricSample, PrometheusServer, QueryLanguage};
+use crate::fleets::provider::FleetObservation;
 
 /// The time between two samples.
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,6 +67,23 @@ pub(super) fn is_needed(watch: &FleetWatch) -> bool {
     !watch.daemons.is_empty()
         || watch.fleet.scale.is_some()
         || gates.any(|gate| matches!(gate, RolloutGate::Compare(gate) if gate.is_built_in))
+}
+
+/// Adds what the provider's load balancer has counted to the figures of each instance.
+pub(super) fn add_balanced_requests(
+    fleet: &FleetSpec,
+    observation: &FleetObservation,
+    view: &mut ObservedFleet,
+) {
+    for (name, instance) in named_instances(fleet, observation) {
+        if instance.requests.is_some()
+            && let Ok(place) = view.instances.binary_search_by(|one| one.name.cmp(&name))
+            && let Some(report) = &mut view.instances[place].guest
+            && let Some(figures) = &mut report.figures
+        {
+            figures.balanced.clone_from(&instance.requests);
+        }
+    }
 }
 
 impl FleetSampler {

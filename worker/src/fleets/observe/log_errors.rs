@@ -107,7 +107,7 @@ impl BatchLogs<'_> {
         let earlier;
         if old.is_empty() {
             let version = self.probe.version.as_ref().map(ToString::to_string);
-            let group: String = prefix.split_inclusive('/').take(GROUP_PARTS).collect();
+            let group = group_prefix(self.seen);
             let query = LogQuery::GATE_BASELINE.with(&[
                 ("Fleet", self.fleet),
                 ("Prefix", &group),
@@ -147,6 +147,14 @@ impl BatchLogs<'_> {
 
 type Side<'a> = Vec<(&'a str, Option<LogCounts>)>;
 
+/// What the resource IDs of a fleet's earlier VMs start with too: at most its resource group.
+pub(super) fn group_prefix(observation: &ObservedFleet) -> String {
+    let parts = common_prefix(observation)
+        .unwrap_or_default()
+        .split_inclusive('/');
+    parts.take(GROUP_PARTS).collect()
+}
+
 /// What the resource IDs of all instances start with. `None` if none has one.
 fn common_prefix(observation: &ObservedFleet) -> Option<&str> {
     let ids = observation
@@ -185,6 +193,14 @@ mod tests {
     impl LogQueryService for Workspace {
         async fn value(&self, _workspace: Option<&str>, _query: &str) -> MetricSample {
             MetricSample::Empty
+        }
+
+        async fn rows(
+            &self,
+            _: Option<&str>,
+            _: &str,
+        ) -> Result<Vec<Vec<serde_json::Value>>, String> {
+            Ok(Vec::new())
         }
 
         async fn counts(

@@ -1,6 +1,7 @@
 //! `TailFleetLogs`: checks the request, adds the stored lines of replaced instances to the past lines
 //! of the watching worker, and then relays its new ones.
 
+mod copies;
 mod gaps;
 mod past;
 mod stored;
@@ -90,8 +91,18 @@ async fn send_logs(
         Err(status) if status.code() == Code::Unavailable => return Err(status),
         outcome => outcome,
     };
+    let workspace = live.lines.extract_if(.., |line| line.from_workspace);
+    let workspace: Vec<v1::FleetLogLine> = workspace.collect();
     let mut past = PastLines::new(&params, live);
+    let may_see_workspace = stored.may_see_all_of_its_name();
     stored.add_to(&mut past).await;
+    if may_see_workspace {
+        past.add_workspace_lines(workspace);
+    } else if !workspace.is_empty() {
+        let text = "the lines in Log Analytics may be those of a deleted team of the same name, so \
+                    they require a farm-wide role";
+        past.add_notice("limited", text.to_owned());
+    }
     for message in past.into_messages() {
         if sender.send(Ok(message)).await.is_err() {
             return Ok(());

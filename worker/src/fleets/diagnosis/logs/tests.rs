@@ -152,7 +152,10 @@ fn texts(all: &v1::FleetLogLines) -> Vec<&str> {
 
 async fn once(fleet: &Fleet, asked: &v1::TailFleetLogsRequest) -> (Up, v1::FleetLogLines) {
     let (to, mut from) = mpsc::channel(64);
-    let last = fleet.merger(asked).run(&to).await;
+    let last = fleet
+        .merger(asked)
+        .run(&to, async { Default::default() })
+        .await;
     (last, received(&mut from))
 }
 
@@ -200,7 +203,7 @@ async fn a_search_counts_only_its_matches_and_says_how_far_back_it_has_looked() 
         ..request(9, true)
     };
     let (merger, (to, mut from)) = (fleet.merger(&asked), mpsc::channel(64));
-    let mut run = Box::pin(merger.run(&to));
+    let mut run = Box::pin(merger.run(&to, async { Default::default() }));
     fleet.pass(&mut run, 200).await;
     fleet.write("a-0", 20_001, "fine");
     fleet.write("a-0", 20_002, "new timeout");
@@ -217,7 +220,10 @@ async fn the_past_ends_with_a_message_even_if_it_has_no_lines() {
     for (count, wanted) in [(0, vec![false]), (7, vec![true, false])] {
         (0..count).for_each(|at| fleet.write("a-0", at, &"x".repeat(10 << 10)));
         let (to, mut from) = mpsc::channel(64);
-        fleet.merger(&request(9, false)).run(&to).await;
+        fleet
+            .merger(&request(9, false))
+            .run(&to, async { Default::default() })
+            .await;
         let messages = std::iter::from_fn(|| from.try_recv().ok()?.message);
         let marks = messages.map(|message| matches!(message, Up::Lines(part) if part.more_past));
         assert_eq!(marks.collect::<Vec<bool>>(), wanted);
@@ -246,7 +252,7 @@ async fn following_continues_through_outages_and_replacements_without_repeating_
     fleet.write("a-0", 1, "old");
     let (asked, (to, mut from)) = (request(0, true), mpsc::channel(64));
     let merger = fleet.merger(&asked);
-    let mut run = Box::pin(merger.run(&to));
+    let mut run = Box::pin(merger.run(&to, async { Default::default() }));
     fleet.pass(&mut run, 200).await;
     fleet.write("a-0", 20, "second");
     fleet.pass(&mut run, 100).await;
@@ -285,7 +291,7 @@ async fn many_instances_and_a_stalled_reader_use_bounded_memory_and_account_for_
     let fleet = Fleet::new(1_000);
     let (asked, (to, mut from)) = (request(0, true), mpsc::channel(64));
     let merger = fleet.merger(&asked);
-    let mut run = Box::pin(merger.run(&to));
+    let mut run = Box::pin(merger.run(&to, async { Default::default() }));
     fleet.pass(&mut run, 100).await;
     let (text, mut written) = ("x".repeat(500), 0);
     // Nobody reads, while 999 instances write 30 MB.

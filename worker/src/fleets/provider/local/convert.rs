@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use oast_model::fleet::{BalancedRequests, RequestDurations};
 use oast_proto::localcloud::v1 as wire;
 
 use crate::fleets::provider::sets::OWNER_TAG;
@@ -90,6 +91,17 @@ fn image_from_wire(image: &wire::Image) -> ImageRef {
     }
 }
 
+fn balanced_requests(requests: &wire::BalancedRequests) -> Box<BalancedRequests> {
+    Box::new(BalancedRequests {
+        errors: requests.failed,
+        durations: RequestDurations {
+            count: requests.total,
+            total_micros: requests.total_micros,
+            within: requests.within[..].try_into().unwrap_or_default(),
+        },
+    })
+}
+
 pub(super) fn instance_observation(i: &wire::Instance) -> InstanceObservation {
     let phase = match i.phase() {
         wire::Phase::Running => ProvisioningPhase::Running,
@@ -127,6 +139,7 @@ pub(super) fn instance_observation(i: &wire::Instance) -> InstanceObservation {
         draining: i.draining,
         drained: i.drained,
         connections: i.connections,
+        requests: i.requests.as_ref().map(balanced_requests),
         direct: i.direct_address.parse().ok(),
         replaced: i.replaced_count,
         zone: None,

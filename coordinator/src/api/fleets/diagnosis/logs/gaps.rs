@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use oast_model::time::Timestamp;
+use oast_proto::v1::FleetLogLine;
 use oast_proto::worker::v1::InstanceLogTail;
 
 /// The gaps that get a notice each.
@@ -30,6 +31,17 @@ impl LogGaps {
                 gap: tail.gap.clone(),
                 ..*tail
             });
+        }
+    }
+
+    /// Forgets the gap that a line of Log Analytics lies in.
+    pub(super) fn fill(&mut self, line: &FleetLogLine) {
+        let is_filled = |tail: &InstanceLogTail| {
+            tail.instance == line.instance
+                && (self.start_us(tail)..tail.gap_until_us).contains(&line.at_us)
+        };
+        if let Some(place) = self.tails.iter().position(is_filled) {
+            self.tails.swap_remove(place);
         }
     }
 
@@ -81,5 +93,11 @@ mod tests {
         assert!(around_25.len() == 1 && around_25[0].ends_with("reason 3"));
         let all = gaps.describe(|_, _| true);
         assert!(all[0].ends_with("reason 6") && all[4].ends_with("lines: 2"));
+        gaps.fill(&FleetLogLine {
+            instance: "a-0".to_owned(),
+            at_us: 55,
+            ..FleetLogLine::default()
+        });
+        assert!(gaps.describe(|_, _| true)[0].ends_with("reason 5"));
     }
 }

@@ -8,6 +8,7 @@ use oast_proto::worker::v1::InstanceLogTail;
 use prost::Message as _;
 
 use super::TAIL_MAX;
+use super::copies::without_copies;
 use super::gaps::LogGaps;
 
 /// Maximum bytes of all lines, as on the worker.
@@ -83,6 +84,15 @@ impl<'a> PastLines<'a> {
         }));
     }
 
+    /// Adds the lines of Log Analytics that no other source has given. Call it last.
+    pub(super) fn add_workspace_lines(&mut self, lines: Vec<v1::FleetLogLine>) {
+        if !lines.is_empty() {
+            let new = without_copies(lines, self.lines.values());
+            new.iter().for_each(|line| self.gaps.fill(line));
+            self.add_lines(new);
+        }
+    }
+
     /// The lines in time order, and then the notices.
     pub(super) fn into_messages(mut self) -> Vec<v1::FleetLogLines> {
         self.explain_omissions();
@@ -143,7 +153,12 @@ impl<'a> PastLines<'a> {
             );
             self.add_notice("limited", text);
         }
-        if self.lines.values().any(|line| line.stored) && !self.asked.follow {
+        if self
+            .lines
+            .values()
+            .any(|line| line.stored || line.from_workspace)
+            && !self.asked.follow
+        {
             self.notices
                 .retain(|notice| notice.text != NO_RUNNING_INSTANCE);
         }

@@ -52,6 +52,13 @@ impl StoredTails {
         }
     }
 
+    /// Whether the caller may see everything that was ever recorded under the team's name.
+    pub(super) fn may_see_all_of_its_name(&self) -> bool {
+        let team = &self.spec.team;
+        self.view.recreation_of(team).is_none()
+            || (self.caller).can_view_record(&self.view, team, Seq::from_u64(0))
+    }
+
     /// Adds the stored lines, or a notice. The live lines are shown whatever the store does.
     pub(super) async fn add_to(self, past: &mut PastLines<'_>) {
         if !past.wants(u64::MAX - 1) {
