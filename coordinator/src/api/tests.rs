@@ -8,6 +8,7 @@ mod cluster_page;
 mod diagnosis;
 mod expiry;
 mod extremes;
+mod figures;
 mod group;
 mod hosted;
 mod hosted_in_ledger;

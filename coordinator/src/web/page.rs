@@ -14,19 +14,37 @@ use super::teams::session::encode_return_path;
 use super::teams::visitor::PageVisitor;
 use crate::api::ApiService;
 
-/// The navigation entries, each with the shortcut key that follows `g`.
-const WAYS: [(&str, &str, &str); 11] = [
-    ("/", "Board", "o"),
-    ("/pipelines", "Pipelines", "p"),
-    ("/runs", "Runs", "r"),
-    ("/rollouts", "Rollouts", "l"),
-    ("/fleets", "Fleets", "f"),
-    ("/images", "Images", "i"),
-    ("/teams", "Teams", "t"),
-    ("/workers", "Workers", "w"),
-    ("/usage", "Usage", "u"),
-    ("/cluster", "Cluster", "c"),
-    ("/activity", "Activity", "a"),
+/// A page's path, its name, and the shortcut key that follows `g`.
+type NavigationEntry = (&'static str, &'static str, &'static str);
+
+/// The sections of the navigation. Each leads to its first page.
+const WAYS: [(&str, &[NavigationEntry]); 4] = [
+    (
+        "Services",
+        &[
+            ("/", "Board", "o"),
+            ("/fleets", "Fleets", "f"),
+            ("/rollouts", "Rollouts", "l"),
+        ],
+    ),
+    (
+        "Builds",
+        &[
+            ("/pipelines", "Pipelines", "p"),
+            ("/runs", "Runs", "r"),
+            ("/images", "Images", "i"),
+        ],
+    ),
+    ("Activity", &[("/activity", "Activity", "a")]),
+    (
+        "Admin",
+        &[
+            ("/teams", "Teams", "t"),
+            ("/workers", "Workers", "w"),
+            ("/usage", "Usage", "u"),
+            ("/cluster", "Cluster", "c"),
+        ],
+    ),
 ];
 
 /// A part of a page that is resent when it changes.
@@ -133,6 +151,10 @@ pub(super) fn full_page(
     visitor: &PageVisitor,
     page: &PageContent,
 ) -> Markup {
+    let has_page = |pages: &[NavigationEntry]| pages.iter().any(|(path, ..)| *path == page.way);
+    let siblings = WAYS
+        .iter()
+        .find(|(_, pages)| pages.len() > 1 && has_page(pages));
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -143,9 +165,9 @@ pub(super) fn full_page(
                     a.brand href="/" {
                         img src=(asset_url("oast.svg")) alt="" width="26" height="26"; span { "oast" }
                     }
-                    nav aria-label="Pages" {
-                        @for (path, name, key) in WAYS {
-                            a href=(path) data-key=(key) aria-current=[(path == page.way).then_some("page")] { (name) }
+                    nav aria-label="Sections" {
+                        @for (name, pages) in WAYS {
+                            a href=(pages[0].0) aria-current=[has_page(pages).then_some(if siblings.is_some() { "true" } else { "page" })] { (name) }
                         }
                     }
                     form.search-box role="search" aria-label="Farm" action="/search" {
@@ -166,6 +188,13 @@ pub(super) fn full_page(
                         }
                     }
                 }
+                @if let Some((_, pages)) = siblings {
+                    nav.siblings aria-label="Pages" {
+                        @for (path, name, _) in *pages {
+                            a href=(path) aria-current=[(*path == page.way).then_some("page")] { (name) }
+                        }
+                    }
+                }
                 // Content without a navigation entry is not a regular page and has no live updates.
                 main id="main" class={ "of-" (page.way.trim_start_matches('/')) } tabindex="-1"
                     data-live[!page.way.is_empty()] {
@@ -179,7 +208,9 @@ pub(super) fn full_page(
                 dialog id="keys" aria-label="Keys" {
                     h2 { "Keys" }
                     dl {
-                        @for (_, name, key) in WAYS { dt { kbd { "g" } " " kbd { (key) } } dd { (name) } }
+                        @for (path, name, key) in WAYS.into_iter().flat_map(|(_, pages)| pages) {
+                            dt { kbd { "g" } " " kbd { (key) } } dd { a href=(path) data-key=(key) { (name) } }
+                        }
                         dt { kbd { "j" } " " kbd { "k" } } dd { "next, previous row" }
                         dt { kbd { "/" } } dd { "search" }
                         dt { kbd { "n" } " " kbd { "N" } } dd { "next, previous match in a log" }

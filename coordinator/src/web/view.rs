@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 
 use super::farm::{activity, cluster, worker};
 use super::filters::mark_revoked;
-use super::fleets::{fleet, instance};
+use super::fleets::{fleet, instance, logs};
 use super::images::{compare, image, version};
 use super::list::ListQuery;
 use super::live::{LiveViews, RenderPace};
@@ -74,7 +74,10 @@ pub(super) enum PageView {
     Rollouts(rollout::RolloutQuery),
     Rollout(String),
     Fleets(ListQuery),
-    Fleet(String),
+    /// The fleet, and the hours of its charts.
+    Fleet(String, u32),
+    /// The fleet, and the text to search for.
+    FleetLogs(String, String),
     /// The fleet and the instance.
     Instance(String, String),
     Images(ListQuery),
@@ -112,7 +115,12 @@ impl PageView {
             }
             ["images"] => PageView::Images(parse_query(uri)?),
             ["fleets" | "images", rest @ ..] => match (words[0], split_name(rest)?) {
-                ("fleets", (name, [])) => PageView::Fleet(name),
+                ("fleets", (name, [])) => match parse_query(uri)? {
+                    FleetQuery {
+                        logs: Some(text), ..
+                    } => PageView::FleetLogs(name, text),
+                    FleetQuery { hours, .. } => PageView::Fleet(name, hours.unwrap_or(1)),
+                },
                 ("images", (name, [])) => PageView::Image(name),
                 ("images", (name, [number])) => {
                     let CompareQuery { against } = parse_query(uri)?;
@@ -149,7 +157,7 @@ impl PageView {
     pub(super) fn has_actions(&self) -> bool {
         matches!(
             self,
-            PageView::Run(_) | PageView::Rollout(_) | PageView::Fleet(_)
+            PageView::Run(_) | PageView::Rollout(_) | PageView::Fleet(..)
         )
     }
 
@@ -175,7 +183,10 @@ impl PageView {
             PageView::Rollouts(query) => rollout::load_all(api, visitor, query).await,
             PageView::Rollout(id) => rollout::load_page(api, visitor, id, whole).await,
             PageView::Fleets(list) => fleet::load_all(api, visitor, list).await,
-            PageView::Fleet(name) => fleet::load_page(api, visitor, name).await,
+            PageView::Fleet(name, hours) => fleet::load_page(api, visitor, name, *hours).await,
+            PageView::FleetLogs(name, text) => {
+                logs::load_page(api, visitor, name, text, whole).await
+            }
             PageView::Instance(fleet, name) => instance::load_page(api, visitor, fleet, name).await,
             PageView::Images(list) => image::load_all(api, visitor, list).await,
             PageView::Image(name) => image::load_page(api, visitor, name).await,
@@ -195,7 +206,7 @@ impl PageView {
     pub(super) fn pace(&self) -> RenderPace {
         let (least, most) = match self {
             // Instances change up to ten times a second during a watch.
-            PageView::Rollout(_) | PageView::Fleet(_) => (75, 75),
+            PageView::Rollout(_) | PageView::Fleet(..) => (75, 75),
             PageView::Run(_) => (250, 1000),
             // Each refresh reads the instance's journal.
             PageView::Instance(..) => (2000, 2000),
@@ -235,6 +246,13 @@ fn split_name<'w>(words: &'w [&'w str]) -> Option<(String, &'w [&'w str])> {
 #[derive(Deserialize)]
 struct CompareQuery {
     against: Option<u32>,
+}
+
+/// The parameters of a fleet's page.
+#[derive(Deserialize)]
+struct FleetQuery {
+    hours: Option<u32>,
+    logs: Option<String>,
 }
 
 /// The image, version number and file name in the URL of a version's document.
@@ -288,7 +306,7 @@ mod tests {
         assert!(matches!(version, Some(PageView::Version(name, 3, Some(1))) if name == "web"));
         assert_eq!(
             at("/fleets/pay/web"),
-            Some(PageView::Fleet("pay/web".into()))
+            Some(PageView::Fleet("pay/web".into(), 1))
         );
         assert_eq!(
             at("/images/pay/web"),
@@ -296,7 +314,7 @@ mod tests {
         );
         let instance = PageView::Instance("pay/web".into(), "a-0".into());
         assert_eq!(at("/fleets/pay/web/instances/a-0"), Some(instance));
-        let fleet = PageView::Fleet("instances/web".into());
+        let fleet = PageView::Fleet("instances/web".into(), 1);
         assert_eq!(at("/fleets/instances/web"), Some(fleet));
         let version = PageView::Version("pay/web".into(), 3, None);
         assert_eq!(at("/images/pay/web/3"), Some(version));

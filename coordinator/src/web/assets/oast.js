@@ -163,6 +163,14 @@ document.addEventListener("click", (event) => {
   fillPanel(link.href, opening);
 });
 
+// A fleet's log lines are slow to read, so they follow its page.
+
+async function embedLines(link) {
+  const text = await fetch(link.href).then((response) => response.text()).catch(() => "");
+  const found = new DOMParser().parseFromString(text, "text/html").getElementById("found");
+  if (found) link.parentElement.replaceWith(...found.children);
+}
+
 // The keyboard.
 
 let going = false;
@@ -177,7 +185,7 @@ function step(by) {
 document.addEventListener("keydown", (event) => {
   const typing = event.target.closest("input, select, textarea");
   if (typing || event.ctrlKey || event.metaKey || event.altKey) return;
-  const way = going && document.querySelector(`nav a[data-key="${CSS.escape(event.key)}"]`);
+  const way = going && document.querySelector(`#keys a[data-key="${CSS.escape(event.key)}"]`);
   going = false;
   if (way) { way.click(); return; }
   switch (event.key) {
@@ -193,8 +201,6 @@ document.addEventListener("keydown", (event) => {
 
 tellTimes();
 setInterval(tellTimes, 1000);
-// On a narrow screen not every page's name is in sight.
-const here = document.querySelector("nav [aria-current]");
-if (here) here.parentElement.scrollLeft = here.offsetLeft - here.parentElement.clientWidth / 2;
 if (document.querySelector("main[data-live]")) keepFresh();
+document.querySelectorAll("a[data-embed]").forEach(embedLines);
 if (document.getElementById("lines")) import("/assets/log.js");

@@ -54,11 +54,15 @@ pub(crate) async fn of_rollouts(
     evidence_section(&all)
 }
 
-/// A fleet's usage, and its newest failed instances. Both are empty without the guest daemon.
-pub(super) async fn of_fleet(api: &ApiService, visitor: &PageVisitor, fleet: &str) -> [Markup; 2] {
+/// A fleet's usage, and its newest failed instances. `None` without the guest daemon.
+pub(super) async fn of_fleet(
+    api: &ApiService,
+    visitor: &PageVisitor,
+    fleet: &str,
+) -> Option<[Markup; 2]> {
     let fleet_usage = load_usage(api, visitor, fleet).await;
     if matches!(&fleet_usage, Err(status) if status.code() == Code::FailedPrecondition) {
-        return [html! {}, html! {}];
+        return None;
     }
     let request = v1::ListEvidenceRequest {
         fleet: fleet.to_owned(),
@@ -76,7 +80,7 @@ pub(super) async fn of_fleet(api: &ApiService, visitor: &PageVisitor, fleet: &st
             } }
         }
     };
-    [usage_section(&fleet_usage.unwrap_or_default()), failures]
+    Some([usage_section(&fleet_usage.unwrap_or_default()), failures])
 }
 
 fn instance_link(fleet: &str, instance: &str) -> Markup {
@@ -192,13 +196,13 @@ pub(super) fn unit_table(units: &[v1::UnitStatus]) -> Markup {
     }
 }
 
-/// Log lines, each after its time of day in UTC and its unit.
-pub(super) fn log_line_block(lines: &[v1::FleetLogLine]) -> Markup {
+/// Log lines, each after its time of day in UTC, its instance and release if they differ, and its unit.
+pub(super) fn log_line_block(lines: &[v1::FleetLogLine], is_mixed: bool) -> Markup {
     html! {
         pre.details.log.journal tabindex="0" { code {
-            @for line in lines { @for part in line.text.trim_end_matches('\n').split('\n') {
+            @for line in lines { @for part in line.parts() {
                 span.err[line.error].farm[line.system] {
-                    i { (words::format_time_of_day(line.at_us / 1000)) " " (line.unit) } (ansi::render_coloured_line(part.as_bytes()))
+                    i { (words::format_time_of_day(line.at_us / 1000)) " " @if is_mixed { (line.instance) " " (line.release) " " } (line.unit) } (ansi::render_coloured_line(part.as_bytes()))
                 }
                 "\n"
             } }
@@ -233,10 +237,10 @@ pub(super) fn evidence_section(all: &[&v1::InstanceEvidence]) -> Markup {
                 @if !folded.is_empty() {
                     details {
                         summary { (words::format_count(folded.len(), if last.is_empty() { "log line" } else { "earlier line" })) }
-                        (log_line_block(folded))
+                        (log_line_block(folded, false))
                     }
                 }
-                @if !last.is_empty() { (log_line_block(last)) }
+                @if !last.is_empty() { (log_line_block(last, false)) }
             } } }
         }
     }

@@ -1,44 +1,58 @@
-//! A fleet's failures and recoveries.
+//! A fleet's failures, recoveries, failed jobs and rollouts, in one list.
 
 use maud::{Markup, html};
+use oast_proto::fleet_overview::TimelineEntry;
 use oast_proto::v1;
 
 use crate::web::runs::ansi;
 use crate::web::words;
 
-/// Empty for a fleet that has never failed.
-pub(super) fn events_section(fleet: &v1::Fleet) -> Markup {
+/// The entries that are shown without a click.
+const SHOWN: usize = 8;
+
+/// Empty for a fleet to which nothing has happened.
+pub(super) fn events_section(fleet: &v1::Fleet, rollouts: &[v1::Rollout]) -> Markup {
+    let entries = fleet.timeline(rollouts);
+    let (newest, earlier) = entries.split_at(entries.len().min(SHOWN));
     html! {
-        @if !fleet.events.is_empty() {
-            h2 { "Events" }
-            table.rows {
-                thead { tr { th { "Time" } th { "State" } th { "Problem" } } }
-                tbody { @for event in &fleet.events { tr {
-                    td { (words::past_time(event.at_ms)) }
-                    td { (words::status_label(&status_of(event))) }
-                    td {
-                        (event.reason)
-                        @if !event.error_line.is_empty() {
-                            p.reason { code { (ansi::render_coloured_line(event.error_line.as_bytes())) } }
-                        }
-                    }
-                } } }
-            }
+        @if !newest.is_empty() { h2 { "Events" } (entry_table(newest)) }
+        @if !earlier.is_empty() {
+            details { summary { (words::format_count(earlier.len(), "earlier event")) } (entry_table(earlier)) }
         }
     }
 }
 
-fn status_of(event: &v1::FleetEvent) -> v1::StatusSummary {
-    let level = match event.state.as_str() {
+fn entry_table(entries: &[TimelineEntry]) -> Markup {
+    html! {
+        table.rows.timeline {
+            thead { tr { th { "Time" } th { "State" } th { "What happened" } } }
+            tbody { @for entry in entries { tr {
+                td { (words::past_time(entry.at_ms)) }
+                td { (state_label(entry)) }
+                td.wide {
+                    @if !entry.rollout.is_empty() { a href={ "/rollouts/" (entry.rollout) } { (entry.rollout) } " " }
+                    (entry.text)
+                    @if !entry.error_line.is_empty() {
+                        p.reason { code { (ansi::render_coloured_line(entry.error_line.as_bytes())) } }
+                    }
+                }
+            } } }
+        }
+    }
+}
+
+fn state_label(entry: &TimelineEntry) -> Markup {
+    let level = match entry.state.as_str() {
+        phase if !entry.rollout.is_empty() => return words::phase_label(phase),
         "recovered" => "ok",
-        "down" => "critical",
+        "down" | "job_failed" => "critical",
         _ => "warning",
     };
-    v1::StatusSummary {
-        state: event.state.clone(),
+    words::status_label(&v1::StatusSummary {
+        state: entry.state.clone(),
         level: level.to_owned(),
         ..v1::StatusSummary::default()
-    }
+    })
 }
 
 #[cfg(test)]
@@ -46,17 +60,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_is_shown_with_its_error_line_as_text() {
+    fn a_failure_is_shown_with_its_error_line_as_text_above_the_rollout_before_it() {
         let mut fleet = v1::Fleet::default();
-        assert_eq!(events_section(&fleet).into_string(), "");
+        assert_eq!(events_section(&fleet, &[]).into_string(), "");
         fleet.events.push(v1::FleetEvent {
-            at_ms: 1,
+            at_ms: 2,
             state: "down".into(),
             reason: "0 of 2 instances in service".into(),
             error_line: "KeyError: <script>".into(),
         });
-        let page = events_section(&fleet).into_string();
-        assert!(page.contains("0 of 2 instances in service"), "{page}");
-        assert!(page.contains("KeyError: &lt;script&gt;"), "{page}");
+        let rollout = v1::Rollout {
+            id: "ro-7".into(),
+            began_at_ms: 1,
+            from: "web:1".into(),
+            to: "web:1".into(),
+            to_revision: 2,
+            settings: vec!["changes env.URL".into()],
+            ..v1::Rollout::default()
+        };
+        let page = events_section(&fleet, &[rollout]).into_string();
+        let parts = [
+            "0 of 2 instances in service",
+            "KeyError: &lt;script&gt;",
+            "web:1 to web:1+2; changes env.URL",
+        ];
+        let places = parts.map(|part| page.find(part));
+        assert!(places[0].is_some() && places.is_sorted(), "{page}");
     }
 }

@@ -1,19 +1,20 @@
-//! `/fleets` and `/fleets/<name>`: what every instance runs, and whether it serves.
+//! `/fleets` and `/fleets/<name>`: a service's status, live commit, figures, events, logs and instances.
 
 use maud::{Markup, html};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
+use oast_proto::v1::diagnosis_server::Diagnosis as _;
 use oast_proto::v1::fleets_server::Fleets;
 use tonic::{Code, Status};
 
-use super::{commands, diagnosis, grid, log_links};
+use super::{commands, diagnosis, events, figures, grid, log_links, logs};
 use crate::api::ApiService;
 use crate::web::actions::{PageAction, action_button, promote_version};
 use crate::web::list::ListQuery;
 use crate::web::page::PageContent;
 use crate::web::rollouts::{rollback, rollout};
 use crate::web::teams::visitor::PageVisitor;
-use crate::web::words;
+use crate::web::{commits, words};
 
 /// Fleets on one page.
 const CARDS: usize = 12;
@@ -66,6 +67,7 @@ pub(crate) async fn load_page(
     api: &ApiService,
     visitor: &PageVisitor,
     name: &str,
+    hours: u32,
 ) -> Result<PageContent, Status> {
     let request = v1::GetFleetRequest {
         fleet: name.to_owned(),
@@ -101,10 +103,19 @@ pub(crate) async fn load_page(
         @if may { (action_button(visitor, PageAction::Restart, &fleet.name, fleet.seq)) }
         @if may { (action_button(visitor, freeze, &fleet.name, fleet.seq)) }
     };
-    let [usage, failures] = diagnosis::of_fleet(api, visitor, &fleet.name).await;
-    let content = fleet_page(&fleet, &rollouts.rollouts, &acts)
-        .with_after("instances", "usage", usage)
-        .with_after("usage", "failures", failures);
+    let overview = load_overview(api, visitor, name, hours).await?;
+    let mut content = fleet_page(&fleet, &overview, hours, &rollouts.rollouts, &acts);
+    let diagnosed = diagnosis::of_fleet(api, visitor, &fleet.name).await;
+    if diagnosed.is_some() {
+        content = content.with_still("journal", logs::logs_section(&fleet));
+    }
+    let [usage, failures] = diagnosed.unwrap_or_default();
+    let content = content
+        .with("instances", instances_section(&fleet))
+        .with("usage", usage)
+        .with("failures", failures)
+        .with("scaling", super::scaling::scaling_section(&fleet))
+        .with("history", rollouts_section(&rollouts.rollouts));
     let request = v1::ListCommandsRequest {
         fleet: name.to_owned(),
     };
@@ -124,26 +135,70 @@ fn is_rolling_back(rollout: &v1::Rollout) -> bool {
     !rollout.ended && (rollout.back || rollout.phase == "rolling_back")
 }
 
-fn fleet_page(fleet: &v1::Fleet, rollouts: &[v1::Rollout], acts: &Markup) -> PageContent {
+/// The rest of the page does not depend on it, so a leader that cannot give it only causes a notice.
+async fn load_overview(
+    api: &ApiService,
+    visitor: &PageVisitor,
+    fleet: &str,
+    hours: u32,
+) -> Result<v1::FleetOverview, Status> {
+    let request = visitor.api_request(v1::GetFleetOverviewRequest {
+        fleet: fleet.to_owned(),
+        hours,
+    });
+    match api.diagnosis.get_fleet_overview(request).await {
+        Ok(overview) => Ok(overview.into_inner()),
+        Err(status) if status.code() == Code::InvalidArgument => Err(status),
+        Err(status) => Ok(v1::FleetOverview {
+            notices: vec![format!("the leader gave no figures: {}", status.message())],
+            ..v1::FleetOverview::default()
+        }),
+    }
+}
+
+fn fleet_page(
+    fleet: &v1::Fleet,
+    overview: &v1::FleetOverview,
+    hours: u32,
+    rollouts: &[v1::Rollout],
+    acts: &Markup,
+) -> PageContent {
     let about = html! {
         p.crumb { a href="/fleets" { "Fleets" } " / " (fleet.name) }
         div.title { h1 { (fleet.name) } div.acts { (acts) } }
         (rollback::rollback_banner(rollouts.first()))
-        (fleet_facts(fleet))
-    };
-    let history = html! {
-        h2 { "Rollouts" }
-        @if rollouts.is_empty() { p.empty { "None yet." } } @else { (rollout::rollout_table(rollouts)) }
+        (fleet_facts(fleet, Some(overview)))
     };
     PageContent::new(&fleet.name, "/fleets")
         .with("about", about)
-        .with("events", super::events::events_section(fleet))
-        .with("instances", instances_section(fleet))
-        .with("scaling", super::scaling::scaling_section(fleet))
-        .with("history", history)
+        .with("figures", figures::charts_section(fleet, overview, hours))
+        .with("events", events::events_section(fleet, rollouts))
+        .with("releases", figures::releases_section(overview))
 }
 
-fn fleet_facts(fleet: &v1::Fleet) -> Markup {
+fn rollouts_section(rollouts: &[v1::Rollout]) -> Markup {
+    html! {
+        h2 { "Rollouts" }
+        @if rollouts.is_empty() { p.empty { "None yet." } } @else { (rollout::rollout_table(rollouts)) }
+    }
+}
+
+fn live_commit(overview: &v1::FleetOverview) -> Markup {
+    html! { @if let Some(commit) = &overview.commit {
+        dt { "Live" }
+        dd {
+            @if !commit.subject.is_empty() || commit.id.is_empty() { b { (commits::commit_title(commit)) } " " }
+            span.quiet {
+                (commits::commit_byline(commit))
+                @if overview.deployed_at_ms > 0 { ", deployed " (words::past_time(overview.deployed_at_ms)) }
+            }
+        }
+    } }
+}
+
+/// A card has no overview.
+fn fleet_facts(fleet: &v1::Fleet, overview: Option<&v1::FleetOverview>) -> Markup {
+    let since = overview.and_then(|it| fleet.status_since_ms(it));
     // The rollout's state is shown only if it differs from the fleet's.
     let state = fleet.status.as_ref().map(|status| &status.state);
     let rollout_status = fleet.rollout_status.as_ref();
@@ -159,6 +214,8 @@ fn fleet_facts(fleet: &v1::Fleet) -> Markup {
             @if let Some(status) = &fleet.status {
                 dt { "Status" } dd { (words::status_label(status)) " " span.quiet { (words::fleet_status_reason(status, fleet.waiting.as_ref())) } }
             }
+            @if let Some(since) = since { dt { "Since" } dd { (words::past_time(since)) } }
+            @if let Some(overview) = overview { (live_commit(overview)) }
             @if !fleet.target.is_empty() { dt { "Target" } dd { (release(&fleet.target, fleet.target_revision)) } }
             @if !fleet.good.is_empty() && (fleet.good != fleet.target || fleet.good_revision != fleet.target_revision) {
                 dt { "Stable version" } dd { (release(&fleet.good, fleet.good_revision)) }
@@ -217,7 +274,7 @@ pub(super) fn fleet_card(fleet: &v1::Fleet) -> Markup {
                 @if fleet.observed { span.count { (fleet.serving) " of " (fleet.total) " in service" } }
             }
             (grid::full_grid(fleet))
-            (fleet_facts(fleet))
+            (fleet_facts(fleet, None))
         }
     }
 }

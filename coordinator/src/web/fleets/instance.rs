@@ -3,24 +3,19 @@
 
 use std::time::Duration;
 
-use futures_util::StreamExt as _;
 use maud::{Markup, html};
-use oast_daemon::clock::with_timeout;
 use oast_model::resource::HealthSpec;
 use oast_proto::v1;
-use oast_proto::v1::diagnosis_server::Diagnosis as _;
 use oast_proto::v1::fleets_server::Fleets as _;
 use tonic::Status;
 
-use super::diagnosis;
+use super::{diagnosis, logs};
 use crate::api::ApiService;
 use crate::status;
 use crate::web::page::PageContent;
 use crate::web::teams::visitor::PageVisitor;
 use crate::web::words;
 
-/// Log lines on the page.
-const LINES: u32 = 200;
 /// The fleet's rollouts that are searched for the instance's batches.
 const ROLLOUTS: u32 = 20;
 /// How long the page waits for the log.
@@ -47,7 +42,13 @@ pub(crate) async fn load_page(
         .evidence_for_page(&visitor.caller, request)
         .await;
     let instance = fleet.instances.iter().find(|one| one.name == name);
-    let (log, problem) = last_lines(api, visitor, &fleet.name, name).await;
+    let request = v1::TailFleetLogsRequest {
+        fleet: fleet.name.clone(),
+        instances: vec![name.to_owned()],
+        tail: Some(logs::LINES),
+        ..v1::TailFleetLogsRequest::default()
+    };
+    let (log, problem) = logs::read_lines(api, visitor, request, PATIENCE).await;
     if fleet.observed && instance.is_none() && failed.is_empty() && log.lines.is_empty() {
         return Err(status::not_found("instance", name));
     }
@@ -161,35 +162,6 @@ fn release_history(name: &str, rollouts: &[v1::Rollout]) -> Markup {
     } }
 }
 
-/// The lines that could be read, and why the others could not.
-async fn last_lines(
-    api: &ApiService,
-    visitor: &PageVisitor,
-    fleet: &str,
-    instance: &str,
-) -> (v1::FleetLogLines, Option<String>) {
-    let request = visitor.api_request(v1::TailFleetLogsRequest {
-        fleet: fleet.to_owned(),
-        instances: vec![instance.to_owned()],
-        tail: Some(LINES),
-        ..v1::TailFleetLogsRequest::default()
-    });
-    let mut log = v1::FleetLogLines::default();
-    let reading = async {
-        let mut parts = api.diagnosis.tail_fleet_logs(request).await?.into_inner();
-        while let Some(part) = parts.next().await.transpose()? {
-            log.lines.extend(part.lines);
-            log.notices.extend(part.notices);
-        }
-        Ok::<(), Status>(())
-    };
-    let problem = match with_timeout(&**api.farm.clock(), PATIENCE, reading).await {
-        Ok(outcome) => outcome.err().map(|status| status.message().to_owned()),
-        Err(_) => Some("the guest daemon or the store is not responding".to_owned()),
-    };
-    (log, problem)
-}
-
 /// The lines of the instance's predecessors, each under its release, and then its own.
 fn log_by_machine(log: &v1::FleetLogLines, problem: Option<&str>) -> Markup {
     let machines = log
@@ -201,7 +173,7 @@ fn log_by_machine(log: &v1::FleetLogLines, problem: Option<&str>) -> Markup {
             @if has_stored {
                 p.quiet { (lines[0].release) @if lines[0].stored { ", stored" } @else { ", running" } }
             }
-            (diagnosis::log_line_block(lines))
+            (diagnosis::log_line_block(lines, false))
         }
         @for notice in &log.notices { p.quiet { (words::render_message(&notice.text)) } }
         @if let Some(problem) = problem { p.empty { (words::render_message(problem)) } }

@@ -54,7 +54,7 @@ pub(super) fn of_fleet(options: &AzureLogOptions, fleet: &v1::Fleet) -> Markup {
         )
     };
     html! {
-        h2 { "Logs" }
+        h2 { "Log Analytics" }
         @if options.workspace.is_some() {
             p { (errors_by_version(options, &fleet.name, HOURS)) }
             @if !linked.is_empty() {

@@ -1,6 +1,7 @@
 //! A gate as small bar charts: the old release against the new one, with the gate's limits.
 
 use maud::{Markup, html};
+use oast_proto::fleet_overview::format_quantity;
 use oast_proto::v1;
 
 use crate::web::words;
@@ -66,31 +67,9 @@ fn bar_chart(figure: &v1::GateFigure) -> Markup {
     }
 }
 
-/// A value with three significant digits, or with all digits before its decimal point.
-fn format_quantity(value: f64, unit: &str) -> String {
-    let scales = [100.0, 10.0, 1.0, 0.1, 0.01, 0.001, 0.0001];
-    let decimals = scales.iter().take_while(|one| value.abs() < **one).count();
-    let text = format!("{value:.decimals$}");
-    let number = match decimals {
-        0 => text.as_str(),
-        _ => text.trim_end_matches('0').trim_end_matches('.'),
-    };
-    format!("{number} {unit}").trim_end().to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn quantities_have_three_significant_digits() {
-        let values = [0.0, 0.001_234, 0.5, 12.34, 1200.4, -2.0];
-        assert_eq!(
-            values.map(|value| format_quantity(value, "")),
-            ["0", "0.00123", "0.5", "12.3", "1200", "-2"]
-        );
-        assert_eq!(format_quantity(100.0, "MiB"), "100 MiB");
-    }
 
     #[test]
     fn a_value_beyond_its_limit_is_red_and_zeros_draw_nothing() {
