@@ -212,9 +212,25 @@ shapes! {
     }
     FleetLogLine {
         at_us: u64, instance: String, release: String, unit: String, text: String, error: bool,
-        system: bool, stored: bool,
+        system: bool, stored: bool, from_workspace: bool,
     }
     FleetLogNotice { kind: String, text: String, dropped: u64 }
+    FleetOverview {
+        fleet: String, release: String, commit: Option<Commit>, deployed_at_ms: u64, from_ms: u64,
+        until_ms: u64, points: Vec<ReleasePeriod>, starts: Vec<ReleaseStart>,
+        releases: Vec<ReleaseReview>, notices: Vec<String>, watched_since_ms: u64,
+    }
+    ReleasePeriod {
+        release: String, from_ms: u64, until_ms: u64, covered_ms: u64, instances: u32,
+        requests: Option<u64>, failed_requests: u64, mean_us: Option<u64>, p95_us: Option<u64>,
+        cpu_millicores: Option<u64>, memory_bytes: u64, restarts: u64, oom_kills: u64,
+        error_lines: u64,
+    }
+    ReleaseStart { release: String, at_ms: u64 }
+    ReleaseReview {
+        figures: Option<ReleasePeriod>, previous: Option<ReleasePeriod>,
+        new_error_lines: Vec<String>, omission: String,
+    }
     FleetUsage { fleet: String, releases: Vec<ReleaseUsage>, instances: Vec<InstanceUsage> }
     ReleaseUsage { release: String, instances: u32, serving: u32, figures: Option<UsageFigures> }
     InstanceUsage {

@@ -254,10 +254,12 @@ pub fn state_or_phase<'a>(
 /// Formats a phase with a symbol, so that it stands out at a glance.
 pub fn format_phase(word: &str) -> String {
     let (colour, sign) = match word {
-        "succeeded" | "done" | "passed" | "healthy" => (32, "\u{2714}"),
-        "failed" | "errored" | "rolled_back" | "unhealthy" => (31, "\u{2716}"),
+        "succeeded" | "done" | "passed" | "healthy" | "recovered" => (32, "\u{2714}"),
+        "failed" | "errored" | "rolled_back" | "unhealthy" | "down" | "job_failed" => {
+            (31, "\u{2716}")
+        }
         "cancelled" | "skipped" => (33, "-"),
-        "paused" | "awaiting_approval" | "stalled" | "frozen" => (33, "!"),
+        "paused" | "awaiting_approval" | "stalled" | "frozen" | "failing" | "degraded" => (33, "!"),
         "pending" | "waiting" | "planned" | "not run" => (2, "."),
         _ => (36, ">"),
     };

@@ -4,6 +4,7 @@
 //! the user's, so this also works for a commit that was never pushed or never had a run of its own.
 
 mod deployments;
+mod fleet;
 mod git;
 mod waiting;
 
@@ -13,11 +14,13 @@ use std::path::Path;
 use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 use serde::Serialize;
+use tonic::Code;
 
 use self::deployments::FleetDeployment;
 use self::git::LocalCommit;
 use self::waiting::{OutstandingApproval, PendingAction};
 use super::block_on;
+use super::fleets::fleet::fetch_fleet;
 use super::runs::run::{fetch_run, run_note};
 use crate::browser::{path_with_query, show_page};
 use crate::client::FarmClient;
@@ -26,19 +29,22 @@ use crate::fail::CliError;
 use crate::json;
 use crate::output::{
     ColumnRules, OutputArgs, format_facts, format_time_ago, inline_text, or_dash, prefixed_line,
-    short_commit, strip_control_sequences, table_with,
+    print_note, short_commit, strip_control_sequences, table_with,
 };
 
 /// Maximum number of a commit's runs that are shown.
 const RUNS_MAX: u32 = 10;
+/// A missing commit with so many digits is reported as that, even without a farm to ask for a fleet.
+const HASH_MIN: usize = 7;
 
-/// Show this commit's runs, fleets and pending actions
+/// Show where this commit is deployed, or how a fleet is doing
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Outside a Git repository, this command shows all fleets.")]
 pub struct Args {
-    /// Commit, branch or tag of the local repository [default: HEAD]
+    /// Commit, branch or tag of the local repository, or else a fleet [default: HEAD]
+    #[arg(value_name = "COMMIT|FLEET")]
     commit: Option<String>,
-    /// Open the board in a browser, or the search results for COMMIT
+    /// Open the board in a browser, the search results for COMMIT, or the page of FLEET
     #[arg(long)]
     web: bool,
     #[command(flatten)]
@@ -64,14 +70,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let directory = Path::new(".");
     let commit = git::read_commit(directory, args.commit.as_deref());
     if let (Some(revision), None) = (&args.commit, &commit) {
-        let message = format!(
-            "there is no commit `{}` in this directory",
-            strip_control_sequences(revision)
-        );
-        let hint = "run this in a clone of the repository, after `git fetch`";
-        return Err(CliError::new(ProcessExit::NotFound, message)
-            .hint(hint)
-            .into());
+        return show_named_fleet(args, revision);
     }
     if args.web {
         let path = match commit.filter(|_| args.commit.is_some()) {
@@ -94,6 +93,15 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             })
             .await?
             .fleets;
+        if let Some(both) = fleets
+            .iter()
+            .find(|it| Some(&it.name) == args.commit.as_ref())
+        {
+            print_note(format!(
+                "(this is the commit `{0}`; for the fleet, run `oast status {1}/{0}`)",
+                both.name, both.team
+            ));
+        }
         let versions = deployments::fetch_versions(&client, &fleets).await?;
         let (waiting, waiting_for_others) =
             waiting::find_pending_actions(&client, &team, &fleets).await?;
@@ -115,6 +123,48 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         args.output.one(name, &report, || render_report(&report))?;
         Ok(ProcessExit::Ok)
     })
+}
+
+/// Shows the fleet with a name that is no commit's.
+fn show_named_fleet(args: &Args, name: &str) -> anyhow::Result<ProcessExit> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-/".contains(c);
+    let is_hash = name.len() >= HASH_MIN && name.chars().all(|c| c.is_ascii_hexdigit());
+    let is_name = name.starts_with(|c: char| c.is_ascii_lowercase()) && name.chars().all(is_plain);
+    let page = block_on(async {
+        let found = async {
+            let client = args.connect.client()?;
+            let found = fetch_fleet(&client, name).await?;
+            anyhow::Ok((client, found))
+        };
+        let is_absent = |error: &anyhow::Error| {
+            let code = error.downcast_ref().map(tonic::Status::code);
+            is_hash || matches!(code, Some(Code::NotFound | Code::InvalidArgument))
+        };
+        let (client, found) = match is_name {
+            true => found.await.map_err(|error| match is_absent(&error) {
+                true => unknown_name(name),
+                false => error,
+            })?,
+            false => return Err(unknown_name(name)),
+        };
+        if args.web {
+            return Ok(Some(format!("/fleets/{}", found.name)));
+        }
+        fleet::show_fleet_status(&client, args.output, found).await?;
+        Ok(None)
+    })?;
+    page.map_or(Ok(ProcessExit::Ok), |path| {
+        show_page(&args.connect, args.output, &path)
+    })
+}
+
+fn unknown_name(name: &str) -> anyhow::Error {
+    let name = strip_control_sequences(name);
+    let message = format!("there is no commit `{name}` in this directory, and no such fleet");
+    let hint = "run `git fetch` in a clone of the repository, or `oast fleet list`";
+    CliError::new(ProcessExit::NotFound, message)
+        .hint(hint)
+        .into()
 }
 
 async fn list_commit_runs(

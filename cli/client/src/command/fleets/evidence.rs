@@ -187,8 +187,9 @@ pub fn log_text(line: &v1::FleetLogLine, origin: Option<&str>) -> String {
         let at = Timestamp::from_millis(line.at_us / 1000);
         format!("\u{1b}[2m{at} {} |\u{1b}[0m ", one_line(origin))
     });
-    let parts = line.text.trim_end_matches('\n').split('\n');
-    let parts = parts.map(|part| format!("{prefix}{}\u{1b}[0m", sanitize_keeping_colours(part)));
+    let parts = line
+        .parts()
+        .map(|part| format!("{prefix}{}\u{1b}[0m", sanitize_keeping_colours(part)));
     parts.collect::<Vec<_>>().join("\n")
 }
 
@@ -207,7 +208,7 @@ mod tests {
     #[test]
     fn a_line_cannot_control_the_terminal_or_imitate_another() {
         let text = log_text(
-            &line("a\u{1b}]0;title\u{7}\u{1b}[2J\nb\u{9b}"),
+            &line("a\u{1b}]0;title\u{7}\u{1b}[2J\r\nb\u{9b}\rc\r"),
             Some("a-0\nweb"),
         );
         assert!(!text.contains("title") && !text.contains("[2J") && !text.contains('\u{9b}'));
@@ -216,7 +217,7 @@ mod tests {
             .lines()
             .map(|one| one.split_once(' ').unwrap().1)
             .collect();
-        assert_eq!(ends, ["a-0 web | a", "a-0 web | b"]);
+        assert_eq!(ends, ["a-0 web | a", "a-0 web | b", "a-0 web | c"]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The part of `oast fleet show` about failures and recoveries.
 
 use crate::json;
-use crate::output::{format_table, format_time_ago};
+use crate::output::{format_phase, format_table, format_time_ago};
 
 /// JSON has the older ones too.
 const SHOWN_MAX: usize = 6;
@@ -13,7 +13,11 @@ pub(super) fn event_table(fleet: &json::Fleet) -> String {
             "" => event.reason.clone(),
             line => format!("{}: {line}", event.reason),
         };
-        [format_time_ago(event.at_ms), event.state.clone(), problem]
+        [
+            format_time_ago(event.at_ms),
+            format_phase(&event.state),
+            problem,
+        ]
     };
     match fleet.events.is_empty() {
         true => String::new(),
