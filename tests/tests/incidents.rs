@@ -1,16 +1,18 @@
-//! Three fleets of a real service fail in three ways, and a real mail server gets one message about
-//! each failure and each recovery.
+//! Three fleets of a real service fail in five ways. A real mail server gets one message about each
+//! failure, and Chromium finds its cause on the page that the message links to.
 
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use oast_tests::browser::{CHROMIUM, LoginBrowser};
 use oast_tests::database::{self, DatabaseServer};
 use oast_tests::farm::Plan;
 use oast_tests::mailpit::{Mailpit, ReceivedMail};
-use oast_tests::need;
 use oast_tests::ports::Ports;
 use oast_tests::traffic::Traffic;
 use oast_tests::wait::{seen, until};
+use oast_tests::{http, need};
 use serde_json::json;
 
 use crate::services::shop::{FLEETS, PRODUCTION, QUEUE, STAGING, Shop, ShopSite, expect};
@@ -29,7 +31,8 @@ spec:
 async fn each_failure_and_recovery_reaches_a_person_once() -> Result<()> {
     let test = "each_failure_and_recovery_reaches_a_person_once";
     let oast = need::oast(test).filter(|_| database::have_postgres(test));
-    let (Some(oast), Some(mail)) = (oast, Mailpit::start(test)?) else {
+    let tools = (oast, Mailpit::start(test)?, LoginBrowser::find(test));
+    let (Some(oast), Some(mail), Some(browser)) = tools else {
         return Ok(());
     };
     let ports = Ports::block()?;
@@ -52,7 +55,7 @@ async fn each_failure_and_recovery_reaches_a_person_once() -> Result<()> {
         ..ShopSite::default()
     };
     let shop = Shop::new(&farm, &database, site)?;
-    farm.explain(play(&shop, &mail).await)?;
+    farm.explain(play(&shop, &mail, &browser).await)?;
     farm.finish().await
 }
 
@@ -63,6 +66,35 @@ async fn message(mail: &Mailpit, title: &str) -> Result<ReceivedMail> {
         Ok(seen(found.cloned(), format!("{all:?}")))
     })
     .await
+}
+
+/// Opens a message's link, and expects a text in each of these parts of the page.
+fn follow_link(
+    (shop, browser): (&Shop<'_>, &LoginBrowser),
+    message: &ReceivedMail,
+    name: &str,
+    parts: &[(&str, &str)],
+) -> Result<()> {
+    let mut words = message.text.split_whitespace();
+    let link = words.find(|word| word.starts_with("http") && word.contains("/fleets/"));
+    let shots = need::cache()
+        .with_file_name("test-output")
+        .join("incidents");
+    std::fs::create_dir_all(&shots)?;
+    let mut node = Command::new("node");
+    node.arg(need::workspace().join("tests/tests/tools/incident.mjs"))
+        .arg(link.with_context(|| format!("no link in {message:?}"))?)
+        .arg(shots)
+        .arg(name)
+        .args(parts.iter().flat_map(|(part, text)| [part, text]))
+        .env("OAST_MODULES", &browser.modules)
+        .env("CHROMIUM", CHROMIUM)
+        .env("TOKEN", shop.farm.token("admin"))
+        .stdin(Stdio::null());
+    let done = tokio::task::block_in_place(|| node.output())?;
+    let errors = String::from_utf8_lossy(&done.stderr);
+    ensure!(done.status.success(), "{name}: {errors}");
+    Ok(())
 }
 
 fn allow_login(shop: &Shop<'_>, fleet: &str, is_allowed: bool) -> Result<()> {
@@ -78,10 +110,12 @@ async fn deploy(shop: &Shop<'_>) -> Result<()> {
         shop.database
             .sql(&format!("CREATE ROLE \"{fleet}\" SUPERUSER LOGIN"))?;
         let declared = shop.change(fleet, |keys| {
-            if fleet != QUEUE {
-                keys["metrics"] = json!({"port": 3000});
+            // The balancer counts staging's requests.
+            if fleet == STAGING {
+                keys["local"]["memory"] = json!("256MiB");
             }
             if fleet == PRODUCTION {
+                keys["metrics"] = json!({"port": 3000});
                 keys["settings"]["env"]["QUERY"] = json!("SELECT 1");
             }
         })?;
@@ -91,7 +125,8 @@ async fn deploy(shop: &Shop<'_>) -> Result<()> {
     shop.oast("run").map(drop)
 }
 
-async fn play(shop: &Shop<'_>, mail: &Mailpit) -> Result<()> {
+async fn play(shop: &Shop<'_>, mail: &Mailpit, browser: &LoginBrowser) -> Result<()> {
+    let user = (shop, browser);
     deploy(shop).await?;
     let [staging, production] = shop.site.listen.context("two addresses")?;
     let visit = |address: std::net::SocketAddr| Traffic::begin(&address.to_string(), "/", 16);
@@ -106,6 +141,12 @@ async fn play(shop: &Shop<'_>, mail: &Mailpit) -> Result<()> {
     expect(&refused.text, &[cause, &format!("/fleets/{PRODUCTION}")])?;
     expect(&shop.oast("status")?, &["failing", cause])?;
     allow_login(shop, PRODUCTION, true)?;
+    follow_link(
+        user,
+        &refused,
+        "database",
+        &[("#events", cause), ("#about", "Live")],
+    )?;
 
     allow_login(shop, QUEUE, false)?;
     shop.change(QUEUE, |keys| {
@@ -125,19 +166,31 @@ async fn play(shop: &Shop<'_>, mail: &Mailpit) -> Result<()> {
     );
     expect(&faulty.text, &[line, "Settings: adds env.FAULT", &rollback])?;
     shop.oast(&format!("{rollback} --yes"))?;
+    let parts = [
+        ("#events", line),
+        ("#releases", line),
+        ("#releases", "was 0 %"),
+    ];
+    follow_link(user, &faulty, "tenth", &parts)?;
+    let parts = [
+        "Latency, p95",
+        "New error lines in shop:1+",
+        line,
+        "adds env.FAULT",
+    ];
+    expect(&shop.oast(&format!("status {STAGING}"))?, &parts)?;
     let logged = shop.oast(&format!("fleet logs {STAGING} --search price -o jsonl"))?;
     let is_stored = |it: &str| it.contains(line) && it.contains(r#""stored":true"#);
     let stored = logged.lines().filter(|it| is_stored(it)).count();
     ensure!(stored >= 5 && !logged.contains(SECRET_MARK), "{logged}");
 
     let job = format!("prune on fleet {QUEUE}");
-    expect(
-        &message(mail, &format!("Job failed: {job}")).await?.text,
-        &[cause],
-    )?;
+    let failed = message(mail, &format!("Job failed: {job}")).await?;
+    expect(&failed.text, &[cause])?;
     allow_login(shop, QUEUE, true)?;
     shop.oast(&format!("fleet run {QUEUE} prune"))?;
     message(mail, &format!("Recovered: job {job}")).await?;
+    follow_link(user, &failed, "job", &[("#events", cause)])?;
 
     for (fleet, cause) in [(PRODUCTION, cause), (STAGING, line)] {
         let shown = until("the recovery", LIMIT, async || {
@@ -166,12 +219,59 @@ async fn play(shop: &Shop<'_>, mail: &Mailpit) -> Result<()> {
     let text = format!("{all:#?}");
     ensure!(failures.count() == 3 && all.len() <= 6, "{text}");
     ensure!(!text.contains(SECRET_MARK), "{text}");
+    wrong_setting_and_leak(user, mail).await?;
 
     // A rename restarts the fleet's watch, and its stored lines carry the former name.
     shop.oast("team rename demo store --yes")?;
     shop.oast(&format!("fleet exec {STAGING} -n -- true"))?;
     expect(
+        &shop.oast(&format!("status {STAGING}"))?,
+        &["New error lines", line],
+    )?;
+    expect(
         &shop.oast(&format!("fleet logs {STAGING} --search price"))?,
         &[line],
+    )
+}
+
+async fn wrong_setting_and_leak(user: (&Shop<'_>, &LoginBrowser), mail: &Mailpit) -> Result<()> {
+    let shop = user.0;
+    let only_message = async |part: &str| {
+        let found = until(part, LIMIT, async || {
+            let all = mail.messages()?;
+            let found = Vec::from_iter(all.iter().filter(|it| it.text.contains(part)).cloned());
+            Ok(seen(
+                (!found.is_empty()).then_some(found),
+                format!("{all:?}"),
+            ))
+        });
+        let mut found = found.await?;
+        ensure!(found.len() == 1, "{found:?}");
+        anyhow::Ok(found.remove(0))
+    };
+    let cause = "relation \"odrers\" does not exist";
+    shop.roll_out(PRODUCTION, |keys| {
+        keys["settings"]["env"]["QUERY"] = json!("SELECT 1 FROM odrers");
+    })
+    .await?;
+    let wrong = only_message(cause).await?;
+    expect(&wrong.text, &["changes env.QUERY"])?;
+    shop.oast(&format!("rollout rollback {PRODUCTION} --yes"))?;
+    let parts = [
+        ("#events", cause),
+        ("#releases", cause),
+        ("#journal", cause),
+    ];
+    follow_link(user, &wrong, "setting", &parts)?;
+
+    // Only a child is killed, and the service keeps answering.
+    http::get(&shop.serving(STAGING, 1).await?[0], "/leak")?;
+    let killed = only_message("memory").await?;
+    shop.oast(&format!("fleet restart {STAGING} --yes"))?;
+    follow_link(
+        user,
+        &killed,
+        "leak",
+        &[("#events", "memory"), ("#releases", "1 OOM")],
     )
 }

@@ -4,17 +4,21 @@
 //! each team: 300 finished runs, 10 pipelines rolled out to fleets of 40 instances, 4 workers
 //!   -> every slot is taken and more tasks wait; each second, one task per team ends
 //!   -> meanwhile one team reads its pages and lists from a follower
+//!   -> then the workers report figures, and a page shows seven days of them
 //! ```
 //!
 //! The time to a start runs from the end of a task on its worker to the arrival of the next on any
 //! worker, because the leader may keep the freed slot in reserve and use another.
 
 mod documents;
+mod figures;
 mod large_farm;
 mod reader;
 mod worker;
 
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -77,7 +81,8 @@ pub async fn teams(oast: &Path, only: Option<usize>) -> Result<()> {
     );
     let (mut all, mut missed) = (Vec::new(), Vec::new());
     for teams in sizes {
-        let figures = of_size(oast, teams).await?;
+        let (figures, of_history) = of_size(oast, teams).await?;
+        missed.extend(of_history);
         for (what, value, target) in [
             ("ms to a task's start", figures.start_ms, START_TARGET_MS),
             ("ms for a page or list", figures.read_ms, READ_TARGET_MS),
@@ -107,7 +112,8 @@ pub async fn teams(oast: &Path, only: Option<usize>) -> Result<()> {
     Ok(())
 }
 
-async fn of_size(oast: &Path, teams: usize) -> Result<TeamFigures> {
+/// Also returns the targets that the history of figures has missed.
+async fn of_size(oast: &Path, teams: usize) -> Result<(TeamFigures, Vec<String>)> {
     let (pipelines, count) = (teams * PIPELINES, teams * WORKERS_PER_TEAM);
     let instances = pipelines * INSTANCES_PER_FLEET;
     println!("{teams} teams, {pipelines} pipelines, {count} workers, {instances} instances");
@@ -115,10 +121,13 @@ async fn of_size(oast: &Path, teams: usize) -> Result<TeamFigures> {
     farm.newest_version().await?;
     let leader = farm.leader().await?;
     let (sender, mut held) = mpsc::channel(count);
-    let mut workers = start_workers(&farm, leader, teams, sender).await?;
+    let has_figures = Arc::default();
+    let mut workers = start_workers(&farm, leader, teams, sender, &has_figures).await?;
     let measured = async {
         set_up(&farm, leader, teams).await?;
-        measure(&farm, leader, teams, &mut held).await
+        let busy = measure(&farm, leader, teams, &mut held).await?;
+        let missed = figures::measure_figures(&farm, leader, &has_figures, busy.leader_cpu).await?;
+        Ok((busy, missed))
     };
     let figures = tokio::select! {
         figures = measured => figures,
@@ -135,12 +144,14 @@ async fn start_workers(
     leader: usize,
     teams: usize,
     held: mpsc::Sender<HeldTask>,
+    has_figures: &Arc<AtomicBool>,
 ) -> Result<JoinSet<Result<()>>> {
     let endpoint = Endpoint::from_shared(format!("http://{}", farm.address(leader)))?;
     let (cloud, mut workers) = (SimulatedCloud::default(), JoinSet::new());
     for number in 0..teams * WORKERS_PER_TEAM {
         let (channel, token) = (endpoint.connect().await?, farm.token("worker"));
-        let worker = SimulatedWorker::connect(channel, token, number, cloud.clone()).await?;
+        let mut worker = SimulatedWorker::connect(channel, token, number, cloud.clone()).await?;
+        worker.has_figures = Arc::clone(has_figures);
         workers.spawn(worker.run(held.clone()));
     }
     Ok(workers)

@@ -107,6 +107,8 @@ class Shop(BaseHTTPRequestHandler):
         if path == "/" and FAULT == "tenth" and sum(self.answers.values()) % 10 == 9:
             print("ERROR no price in", os.environ["DATABASE_URL"], flush=True)
             return 500, "no price"
+        if path == "/leak" and os.fork() == 0:
+            leak()
         if path == "/log":
             print(query, os.environ["DATABASE_URL"], flush=True)
         if path == "/work":

@@ -1,32 +1,17 @@
 // Answers each of a user's questions from the board, within its number of clicks, at two widths and in
 // both colour schemes. Every screen must fit its window and have no axe violation. Arguments: the
 // farm's URL and the folder for screenshots. tests/tests/stories.rs prepares the farm.
-import { createRequire } from "node:module";
-import { readFileSync } from "node:fs";
+import { browser, expectText, inspectScreen, page, problems } from "./screens.mjs";
 
-const require = createRequire(`${process.env.OAST_MODULES}/`);
-const { chromium } = require("playwright-core");
-const axe = readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
 const [base, shots] = process.argv.slice(2);
 const SCREENS = [[1440, 900, "light"], [1440, 900, "dark"], [390, 844, "light"], [390, 844, "dark"]];
 const OTHER_PAGES = ["runs", "rollouts", "fleets", "images", "teams", "workers", "usage", "cluster"];
-
-// Chromium's own services must reach nothing outside.
-const args = ["--no-sandbox", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"];
-const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args });
-const page = await browser.newPage();
-page.setDefaultTimeout(90000);
-const problems = [];
-page.on("pageerror", (error) => problems.push(`${page.url()}: ${error.message}`));
-page.on("console", (message) => {
-  if (message.type() === "error") problems.push(`${page.url()}: ${message.text()}`);
-});
 
 let screen = "";
 let clicks = 0;
 const open = (path) => page.goto(new URL(path, base).href);
 const cell = (fleet) => page.locator(`.cell[data-fleet="${fleet}"]`);
-const expectText = (selector, text) => page.locator(selector, { hasText: text }).first().waitFor();
+const inspect = (name) => inspectScreen(shots, `${name}-${screen}`);
 const dialog = () => page.locator("dialog.act:popover-open");
 
 async function click(target) {
@@ -38,31 +23,6 @@ async function expectOnScreen(target) {
   const [box, { width, height }] = [await target.boundingBox(), page.viewportSize()];
   const fits = box.x >= 0 && box.y >= 0 && box.x + box.width <= width && box.y + box.height <= height;
   if (!fits) problems.push(`${page.url()}, ${screen}: ${target} is off screen: ${JSON.stringify(box)}`);
-}
-
-// Takes a screenshot and runs axe. The window grows to the page's height meanwhile, so that the fixed
-// bars cover nothing that a user could scroll to.
-async function inspect(name) {
-  await page.waitForLoadState();
-  const size = page.viewportSize();
-  const [overflow, height] = await page.evaluate(() => {
-    const { scrollWidth, scrollHeight } = document.documentElement;
-    const isCovered = document.querySelector("dialog[open], :popover-open");
-    return [scrollWidth - innerWidth, isCovered ? innerHeight : Math.min(scrollHeight, 8000)];
-  });
-  if (overflow > 0) problems.push(`${name}, ${screen}: ${overflow} pixels too wide`);
-  await page.setViewportSize({ ...size, height });
-  await page.screenshot({ path: `${shots}/${name}-${screen}.png` });
-  // Through the developer tools, because the page's policy allows no foreign script.
-  await page.evaluate(axe);
-  const { violations } = await page.evaluate(() => {
-    const scope = document.querySelector("dialog[open], :popover-open") ?? document;
-    return axe.run(scope, { resultTypes: ["violations"] });
-  });
-  for (const { id, nodes } of violations) {
-    problems.push(`${name}, ${screen}: ${id}: ${nodes.slice(0, 3).map((node) => node.html).join("  ")}`);
-  }
-  await page.setViewportSize(size);
 }
 
 // Each story has its limit of clicks from the board. `isLast` is set in the last round, which also

@@ -32,7 +32,7 @@ pub async fn pages_of_large_farm(oast: &Path) -> Result<()> {
     let leader = farm.leader().await?;
     // No task of this benchmark is held.
     let (held, _receiver) = mpsc::channel(1);
-    let mut workers = start_workers(&farm, leader, TEAMS, held).await?;
+    let mut workers = start_workers(&farm, leader, TEAMS, held, &Default::default()).await?;
     let result = tokio::select! {
         result = fill_and_measure(&farm, leader) => result,
         Some(ended) = workers.join_next() => Err(anyhow!("a worker ended: {ended:?}")),

@@ -29,7 +29,7 @@ pub struct TeamReader {
 impl TeamReader {
     pub async fn sign_in(farm: &Farm, member: usize, team: String) -> Result<TeamReader> {
         let request = v1::CreateTokenRequest {
-            name: "reader".into(),
+            name: format!("reader-{team}"),
             role: "admin".into(),
             team: team.clone(),
             ..v1::CreateTokenRequest::default()
@@ -81,7 +81,7 @@ impl TeamReader {
                 tokio::time::sleep(PAUSE).await;
                 let asked = Instant::now();
                 match what.starts_with('/') {
-                    true => self.page(what).await?,
+                    true => drop(self.page(what).await?),
                     false => self.list(what).await?,
                 }
                 times
@@ -93,11 +93,11 @@ impl TeamReader {
         Ok(times)
     }
 
-    async fn page(&self, path: &str) -> Result<()> {
+    pub async fn page(&self, path: &str) -> Result<String> {
         let page = send(&self.address, &format!("GET {path}"), &self.cookie, "").await?;
         let status = page.lines().next().unwrap_or_default();
         ensure!(status.contains(" 200 "), "{path}: {status}");
-        Ok(())
+        Ok(page)
     }
 
     /// Fails unless the list has exactly the team's objects, or a page of its runs.

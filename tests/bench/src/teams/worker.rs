@@ -1,6 +1,7 @@
 //! A worker that speaks the real protocol, and does its work only in memory.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -23,6 +24,7 @@ use tokio::sync::mpsc;
 use tonic::transport::Channel;
 
 use super::documents::{self, HELD_FILE, REGIONS, SKIPPED_FILE};
+use super::figures::release_figures;
 use crate::session::Session;
 
 /// The members' default.
@@ -58,6 +60,9 @@ impl HeldTask {
 pub struct SimulatedWorker {
     session: Session,
     cloud: SimulatedCloud,
+    /// Whether its observations have the sums of a release.
+    pub has_figures: Arc<AtomicBool>,
+    began: Instant,
     reports: u64,
     watches: Vec<(wire::ObserveFleet, FleetWatch)>,
 }
@@ -86,6 +91,8 @@ impl SimulatedWorker {
         Ok(SimulatedWorker {
             session: Session::open(channel, token, hello, HEARTBEAT, OUTBOX).await?,
             cloud,
+            has_figures: Arc::default(),
+            began: Instant::now(),
             reports: 0,
             watches: Vec::new(),
         })
@@ -170,7 +177,13 @@ impl SimulatedWorker {
         };
         let cloud = self.cloud.lock().expect("no worker panics with it");
         let instances = cloud.get(&watch.fleet.name).into_iter().flatten();
+        let release = instances
+            .clone()
+            .next()
+            .map(|(_, version)| version.to_string());
+        let release = release.filter(|_| self.has_figures.load(Ordering::Relaxed));
         let seen = ObservedFleet {
+            releases: Vec::from_iter(release.map(|it| release_figures(it, self.began.elapsed()))),
             instances: instances.map(view).collect(),
             probed: watch.probe.as_ref().map(|it| (it.rollout, it.batch)),
             look: watch.look,
