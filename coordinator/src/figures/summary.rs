@@ -120,35 +120,40 @@ fn review_release(
         for more in all.filter(|it| it.release == span.sums.release) {
             add_minute(&mut sums, more);
         }
-        period(&sums, span.first, last + 1)
+        ReleaseSpan {
+            first: span.first,
+            last,
+            sums,
+        }
     };
     // Without a leader, nobody has seen it start.
     let named = earlier
         .iter()
         .find(|it| it.sums.release == own.sums.started_after);
-    let previous = named.or_else(|| earlier.last());
+    let previous = named.or_else(|| earlier.last()).map(until_replaced);
     let old_lines = previous.iter().flat_map(|it| &it.sums.error_kinds);
     let mut known: BTreeSet<u64> = old_lines.map(|line| error_kind(line)).collect();
     let lines = own.sums.error_kinds.iter();
     let new: Vec<&String> = lines
         .filter(|line| known.insert(error_kind(line)))
         .collect();
-    let is_cut = |span: &ReleaseSpan| span.sums.lacks_error_kinds;
-    let omission = match new.len().saturating_sub(NEW_ERRORS_MAX) {
-        _ if previous.is_none() && !new.is_empty() => {
-            "no earlier release has figures, so these may not be new".to_owned()
-        }
-        _ if is_cut(own) || previous.is_some_and(is_cut) => {
-            "too many kinds of errors came at once, so some were not compared".to_owned()
-        }
-        0 => String::new(),
-        more => format!("and {more} more"),
-    };
+    let more = new.len().saturating_sub(NEW_ERRORS_MAX);
+    let omissions = [
+        (more > 0).then(|| format!("and {more} more")),
+        (previous.is_none() && !new.is_empty())
+            .then(|| "no earlier release has figures, so these may not be new".to_owned()),
+        (previous
+            .iter()
+            .chain([own])
+            .any(|it| it.sums.lacks_error_kinds))
+        .then(|| "too many kinds of errors came at once, so some were not compared".to_owned()),
+    ];
+    let whole = |span: &ReleaseSpan| period(&span.sums, span.first, span.last + 1);
     v1::ReleaseReview {
-        figures: Some(period(&own.sums, own.first, own.last + 1)),
-        previous: previous.map(until_replaced),
+        figures: Some(whole(own)),
+        previous: previous.as_ref().map(whole),
         new_error_lines: new.into_iter().take(NEW_ERRORS_MAX).cloned().collect(),
-        omission,
+        omission: Vec::from_iter(omissions.into_iter().flatten()).join("; "),
     }
 }
 
@@ -186,13 +191,17 @@ fn gap_notice(minutes: &[FigureMinute], from: u64, now: u64) -> Option<String> {
     let known = minutes.iter().map(|it| it.minute);
     let known: BTreeSet<u64> = known.filter(|minute| period.contains(minute)).collect();
     let missing = period.count() - known.len();
-    let unit = if missing == 1 { "minute" } else { "minutes" };
-    (missing > 0).then(|| {
-        format!(
-            "no figures for {missing} whole {unit} of this period: no instance reported, or the farm had \
-             no leader, worker or store"
-        )
-    })
+    let is_resumed = |it: &FigureMinute| it.resumed_ms > 0 && it.minute >= from;
+    let time = match missing {
+        0 if minutes[1..].iter().any(is_resumed) => "a short part".to_owned(),
+        0 => return None,
+        1 => "1 whole minute".to_owned(),
+        _ => format!("{missing} whole minutes"),
+    };
+    Some(format!(
+        "no figures for {time} of this period: no instance reported, or the farm had no leader, \
+         worker or store"
+    ))
 }
 
 #[cfg(test)]
@@ -255,6 +264,18 @@ mod tests {
             .map(|it| (it.release.as_str(), it.at_ms / 60_000));
         assert!(starts.eq([("web:2", 10), ("web:1", 20), ("web:3", 30)]));
         assert_eq!((overview.points.len(), overview.notices.len()), (40, 0));
+    }
+
+    #[test]
+    fn an_error_stays_new_if_the_old_release_has_it_after_the_rollback_and_a_short_gap_is_named() {
+        let mut minutes = four_deployments();
+        let after_rollback = &mut minutes[25];
+        after_rollback.releases[0].error_kinds = vec!["KeyError: 'price'".to_owned()];
+        after_rollback.resumed_ms = 1_510_000;
+        let overview = summarize(minutes, at(2399).now, 1);
+        assert_eq!(overview.releases[2].new_error_lines, ["KeyError: 'price'"]);
+        assert_eq!(overview.watched_since_ms, 1_510_000);
+        assert!(overview.notices[0].starts_with("no figures for a short part"));
     }
 
     #[test]

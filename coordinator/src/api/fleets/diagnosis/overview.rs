@@ -115,10 +115,15 @@ impl DiagnosisApi {
                 Ok(read) => read.unwrap_or_else(|status| Err(status.message().to_owned())),
                 Err(late) => Err(late.to_string()),
             };
-        let overview = read.unwrap_or_else(|why| v1::FleetOverview {
+        let is_sampled = !unstored.is_empty();
+        let mut overview = read.unwrap_or_else(|why| v1::FleetOverview {
             notices: vec![format!("earlier figures cannot be read: {why}")],
             ..summary(unstored, now)
         });
+        // A new leader has not yet recorded the gap before its term.
+        if !is_sampled {
+            overview.watched_since_ms = 0;
+        }
         let now = clock.monotonic();
         let entry = (now + FRESH_FOR, overview.clone());
         self.recent_figures.fresh(now).insert(key, entry);
