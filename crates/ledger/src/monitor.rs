@@ -3,6 +3,7 @@
 //! ```text
 //! well --a fault has lasted--> partial | unknown | outage --well for a while--> well
 //!                              a worse fault has lasted: up; this one is gone for a while: down
+//!                              another fault that is as bad has lasted: the same state again
 //! ```
 //!
 //! A fault's time adds up until it has been gone for a minute, so a fleet that flaps has one long
@@ -66,15 +67,18 @@ pub struct IncidentMonitor {
 /// The result of one examination.
 enum ExaminedState {
     Well,
-    /// A fault, and how long it must last.
-    Faulty(FaultReport, Duration),
+    /// The worst fault, how long it must last, and the other faults.
+    Faulty(FaultReport, Duration, Vec<FleetFault>),
     /// Nothing is wrong, but no instance or request shows that the fleet works.
     Undecided,
 }
 
 #[derive(Debug, Default)]
 struct FleetTrend {
+    /// By the severity of the worst fault.
     spells: BTreeMap<FaultSeverity, StateSpell>,
+    /// Each recent fault, even if a worse one hides it.
+    faults: Vec<(FleetFault, StateSpell)>,
     /// The time without any fault.
     well: Option<StateSpell>,
     /// The time without the recorded severity.
@@ -170,15 +174,23 @@ impl FleetTrend {
         (now, step): (Duration, Duration),
         time: Timestamp,
     ) -> Option<PendingEvent<'a>> {
-        self.spells
-            .retain(|_, spell| now.saturating_sub(spell.last_seen) < RECOVERY_WAIT);
+        let is_recent = |spell: &StateSpell| now.saturating_sub(spell.last_seen) < RECOVERY_WAIT;
+        self.spells.retain(|_, spell| is_recent(spell));
+        self.faults.retain(|(_, spell)| is_recent(spell));
         let (report, wait) = match finding {
             ExaminedState::Undecided => return None,
             ExaminedState::Well => (None, None),
-            ExaminedState::Faulty(report, wait) => (Some(report), Some(wait)),
+            ExaminedState::Faulty(report, wait, others) => {
+                for fault in others.iter().chain([&report.fault]) {
+                    let spell = StateSpell::after(self.spell_of(fault), now, step);
+                    self.faults.retain(|(known, _)| !known.is_like(fault));
+                    self.faults.push((fault.clone(), spell));
+                }
+                (Some(report), Some(wait))
+            }
         };
         let severity = report.as_ref().map(|report| report.fault.severity());
-        let spell = match severity {
+        let mut spell = match severity {
             None => *self.well.insert(StateSpell::after(self.well, now, step)),
             Some(severity) => {
                 let spell = StateSpell::after(self.spells.get(&severity).copied(), now, step);
@@ -190,9 +202,10 @@ impl FleetTrend {
         let recorded = fleet.incidents.severity();
         if severity == recorded {
             self.relief = Duration::ZERO;
-            return None;
+            spell = self.spell_of_successor(fleet, &report.as_ref()?.fault, (now, time))?;
+        } else {
+            self.relief += step;
         }
-        self.relief += step;
         let recovery_wait = recovery_wait(fleet, time);
         let mut remaining = wait.unwrap_or(recovery_wait).saturating_sub(spell.lasted);
         if severity < recorded {
@@ -209,6 +222,26 @@ impl FleetTrend {
                 lasted_ms: u64::try_from(lasted.as_millis()).unwrap_or(u64::MAX),
             },
         })
+    }
+
+    fn spell_of(&self, fault: &FleetFault) -> Option<StateSpell> {
+        let known = self.faults.iter().find(|(known, _)| known.is_like(fault));
+        known.map(|(_, spell)| *spell)
+    }
+
+    /// The spell of a fault that began after the recorded one, or has outlasted it. Two faults that take
+    /// turns thus give no stream of events.
+    fn spell_of_successor(
+        &self,
+        fleet: &FleetRecord,
+        fault: &FleetFault,
+        (now, time): (Duration, Timestamp),
+    ) -> Option<StateSpell> {
+        let recorded = fleet.incidents.fault().filter(|it| !it.is_like(fault))?;
+        let spell = self.spell_of(fault)?;
+        let age = now.saturating_sub(spell.first_seen) + EXAMINATION_INTERVAL;
+        let is_later = age < time.since(fleet.incidents.events.last()?.at);
+        (is_later || self.spell_of(recorded).is_none()).then_some(spell)
     }
 }
 
@@ -237,7 +270,8 @@ fn examine_fleet(
     now: Timestamp,
 ) -> ExaminedState {
     let unobserved = |why: &str, wait: Duration| {
-        ExaminedState::Faulty(FleetFault::Unobserved(shortened(why)).into(), wait)
+        let fault = FleetFault::Unobserved(shortened(why));
+        ExaminedState::Faulty(fault.into(), wait, Vec::new())
     };
     let seen = match sighting {
         _ if fleet.total() == 0 => return ExaminedState::Well,
@@ -261,11 +295,13 @@ fn examine_fleet(
     };
     let faults = examination.faults().into_iter();
     let faults = faults.filter_map(|it| Some((wait_for(ledger, &examination, &it.fault)?, it)));
+    let mut faults: Vec<(Duration, FaultReport)> = faults.collect();
     // A fault that needs a long wait must not delay another one.
-    let worst = faults.min_by_key(|(wait, it)| (*wait, std::cmp::Reverse(it.fault.severity())));
-    if let Some((wait, mut report)) = worst {
+    faults.sort_by_key(|(wait, it)| (*wait, std::cmp::Reverse(it.fault.severity())));
+    let mut faults = faults.into_iter();
+    if let Some((wait, mut report)) = faults.next() {
         report.line = report.line.as_deref().map(shortened);
-        return ExaminedState::Faulty(report, wait);
+        return ExaminedState::Faulty(report, wait, faults.map(|(_, it)| it.fault).collect());
     }
     match examination.missing_figures() {
         Some(missing) if missing.is_total => unobserved(&missing.reason, UNKNOWN_WAIT),

@@ -1,7 +1,7 @@
 //! The failures and recoveries of a fleet, and the changes that may explain them.
 //!
 //! [`crate::monitor`] decides when a fault has lasted, and the outbox announces the result. Two
-//! consecutive events never have the same severity, so a repeated command records nothing.
+//! consecutive events are never alike, so a repeated command records nothing.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use oast_model::release::{ReleaseRef, SettingChange};
 use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::fault::{FaultReport, FaultSeverity};
+use super::fault::{FaultReport, FaultSeverity, FleetFault};
 use crate::state::version::is_default;
 use crate::state::{ApplyContext, CommandRejection, CommandReply, Ledger, Rollout, RolloutPhase};
 
@@ -22,7 +22,7 @@ pub const INCIDENT_CHANGES_MAX: usize = 256;
 const EVENTS_MAX: usize = 20;
 /// The changed settings that a fleet remembers of its last change.
 const SETTINGS_MAX: usize = 40;
-/// An outage that begins this soon after a lesser fault is the same news. When a database stops,
+/// A fault that begins this soon after another is the same news. When a database stops,
 /// requests fail first and health checks later.
 const SAME_NEWS: Duration = Duration::from_secs(60);
 /// How long added instances may take to start.
@@ -42,7 +42,7 @@ pub struct FleetIncidents {
     pub growth: Option<(Timestamp, u32)>,
 }
 
-/// A failure, a change of its severity, or a recovery.
+/// A failure, a change of its severity or kind, or a recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncidentEvent {
     /// When the leader first saw this state.
@@ -103,6 +103,25 @@ impl FleetIncidents {
         self.events.last()?.severity()
     }
 
+    /// The fault that has not ended.
+    pub(crate) fn fault(&self) -> Option<&FleetFault> {
+        Some(&self.events.last()?.report.as_ref()?.fault)
+    }
+
+    /// Whether the last event already says this.
+    fn has_recorded(&self, report: Option<&FaultReport>) -> bool {
+        match (self.fault(), report) {
+            (Some(recorded), Some(report)) => recorded.is_like(&report.fault),
+            (recorded, report) => recorded.is_none() && report.is_none(),
+        }
+    }
+
+    /// Whether the open incident has had a fault of this kind.
+    fn has_had(&self, fault: &FleetFault) -> bool {
+        let mut reports = self.events.iter().rev().map_while(|it| it.report.as_ref());
+        reports.any(|report| report.fault.kind() == fault.kind())
+    }
+
     /// When each remembered incident began, oldest first.
     pub fn beginnings(&self) -> impl Iterator<Item = Timestamp> + '_ {
         let incidents = self.events.split(|event| event.report.is_none());
@@ -124,8 +143,14 @@ impl FleetIncidents {
                 at.since(last.at) < SAME_NEWS && self.beginnings().last() == Some(last.at)
             }
             (Some(FaultSeverity::Outage), Some(FaultSeverity::Partial)) => true,
+            (before, now) if before == now => {
+                let is_known = report.iter().any(|it| self.has_had(&it.fault));
+                is_known || at.since(last.at) < SAME_NEWS
+            }
             _ => false,
         };
+        // A long incident keeps its beginning.
+        let oldest = usize::from(self.events.iter().all(|it| it.report.is_some()));
         let announced = last.filter(is_covered).map_or(cx.seq, |it| it.announced);
         self.events.push(IncidentEvent {
             at,
@@ -133,7 +158,7 @@ impl FleetIncidents {
             announced,
         });
         if self.events.len() > EVENTS_MAX {
-            self.events.remove(0);
+            self.events.remove(oldest);
         }
     }
 }
@@ -196,9 +221,8 @@ pub(crate) fn record_incidents(
     }
     let mut reply = CommandReply::Unchanged;
     for change in changes {
-        let severity = change.report.as_ref().map(|report| report.fault.severity());
         let fleet = ledger.fleets.get(&change.fleet);
-        if fleet.is_none_or(|fleet| fleet.incidents.severity() == severity) {
+        if fleet.is_none_or(|fleet| fleet.incidents.has_recorded(change.report.as_ref())) {
             continue;
         }
         let fleet = ledger.fleets.get_mut(&change.fleet).expect("found above");

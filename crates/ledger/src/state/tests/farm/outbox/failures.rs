@@ -379,6 +379,63 @@ fn a_worse_fault_is_news_only_if_it_comes_later() {
 }
 
 #[test]
+fn another_failure_during_an_incident_has_its_own_event_and_a_message_if_it_began_later() {
+    for (killed_after, messages) in [(0, 1), (40, 1), (120, 2)] {
+        let mut farm = WatchedFarm::new();
+        farm.count_requests(10, 100);
+        farm.pass(killed_after);
+        let killed_at = farm.world.now + Duration::from_secs(1);
+        farm.report(1, |it| it.services[0].oom_killed_at = Some(killed_at));
+        farm.pass(125 - killed_after);
+        farm.count_requests(0, 100);
+        farm.pass(62);
+        let events = &prod(&farm.world).incidents.events;
+        let fault = |event: &IncidentEvent| event.report.as_ref().unwrap().fault.to_string();
+        assert_eq!(events.len(), 2, "{events:?}");
+        assert_eq!(fault(&events[1]), farm.status().reason);
+        assert!(events[1].at.as_millis().abs_diff(killed_at.as_millis()) < 1_000);
+        assert_eq!(farm.titles(), [FAILING, FAILING][..messages]);
+        assert_eq!(farm.last_text().contains("out of memory"), messages == 2);
+        farm.pass(700);
+        assert_eq!(farm.titles()[messages..], [RECOVERED]);
+    }
+}
+
+#[test]
+fn faults_that_take_turns_for_an_hour_are_each_announced_once() {
+    for (turn, events_max) in [(15, 3), (90, 20)] {
+        let mut farm = WatchedFarm::new();
+        let began_at = farm.world.now + Duration::from_secs(1);
+        while farm.seconds < 3_600 {
+            farm.report(1, |_| ());
+            farm.count_requests(10, 100);
+            farm.pass(turn);
+            farm.count_requests(0, 100);
+            let now = Some(farm.world.now);
+            farm.report(1, |it| it.services[0].oom_killed_at = now);
+            farm.pass(turn);
+        }
+        farm.pass(700);
+        let incidents = &prod(&farm.world).incidents;
+        assert_eq!(incidents.events.len(), events_max);
+        let beginning = incidents.beginnings().last().expect("an incident");
+        assert!(beginning.since(began_at) < Duration::from_secs(1));
+        assert_eq!(farm.titles().len(), if turn == 15 { 2 } else { 3 });
+    }
+}
+
+#[test]
+fn a_release_that_fails_like_the_one_before_it_has_an_event_but_no_message() {
+    let mut farm = WatchedFarm::new();
+    farm.count_requests(10, 100);
+    farm.pass(120);
+    farm.world.seen.releases[0].release = "web:1".to_owned();
+    farm.pass(11);
+    assert_eq!(prod(&farm.world).incidents.events.len(), 2);
+    assert_eq!(farm.titles(), [FAILING]);
+}
+
+#[test]
 fn a_shortage_is_announced_only_if_no_repair_ends_it() {
     let mut farm = WatchedFarm::new();
     farm.break_instances(1);
