@@ -5,8 +5,12 @@ use crate::severity::{has_server_error_status, is_error, stated_level};
 
 /// The journal's priority of a line whose writer gave none.
 const DEFAULT_PRIORITY: u8 = 6;
-/// How launchers and supervisors report that the real program has failed.
-const ECHOES: [&str; 19] = [
+/// How launchers, supervisors and web frameworks report that the real program has failed.
+const ECHOES: [&str; 23] = [
+    "Exception on /",
+    "Internal Server Error: /",
+    "Exception in ASGI application",
+    "] Error handling request",
     "npm error",
     "npm ERR!",
     "ELIFECYCLE",

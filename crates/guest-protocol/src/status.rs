@@ -42,6 +42,9 @@ pub struct GuestStatus {
     pub error_kinds: Vec<String>,
     /// There were more kinds than that.
     pub lacks_error_kinds: bool,
+    /// An example of each of the latest kinds that have come more than once, the last time within a
+    /// minute. Secrets are masked.
+    pub recurring_errors: Vec<String>,
 }
 
 /// The state and figures of one service.

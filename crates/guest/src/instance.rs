@@ -444,6 +444,7 @@ impl GuestInstance {
             },
             last_error: state.last_error.text(sys::now_ms(), &state.mask()),
             error_kinds: state.error_kinds.examples(sys::now_ms()),
+            recurring_errors: state.error_kinds.recurring(sys::now_ms()),
             lacks_error_kinds: state.error_kinds.is_incomplete(sys::now_ms()),
         };
         (status, state.generation)

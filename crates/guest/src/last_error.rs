@@ -63,6 +63,7 @@ mod tests {
             b"\x1b]0;title\x07\x1b[31mKeyError\x1b]8;;\x1b\\: walnut-7".to_vec(),
         );
         last.record(20, 6, access.into());
+        last.record(21, 6, "ERROR in app: Exception on /cart [GET]".into());
         assert_eq!(last.text(30, &mask).unwrap(), "KeyError: ***");
         assert_eq!(last.text(10 + RECENT_MS, &mask), None);
         last.record(10 + RECENT_MS, 6, access.into());

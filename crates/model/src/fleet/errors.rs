@@ -1,5 +1,5 @@
 //! Chooses the error line that most likely explains a failure: one of a kind that the fleet has not
-//! always had.
+//! always had, and that keeps coming.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,6 +11,8 @@ const KNOWN_MAX: usize = 512;
 const REPORTED_MAX: usize = 32;
 /// How long a kind counts as current. A frequent error displaces it from most samples.
 const CURRENT: Duration = Duration::from_secs(60);
+/// A line that came only once outranks a recurring kind only if that is so much older.
+const HEAD_START: Duration = Duration::from_secs(10 * 60);
 
 /// When each kind of a fleet was first and last seen.
 #[derive(Debug, Default)]
@@ -42,7 +44,10 @@ impl CurrentErrors {
         }
         let has_room = self.0.len() < REPORTED_MAX || self.0.contains_key(&example.kind);
         if has_room {
-            self.0.insert(example.kind, (now, example.clone()));
+            let mut example = example.clone();
+            let before = self.0.get(&example.kind);
+            example.is_recurring |= before.is_some_and(|(_, it)| it.is_recurring);
+            self.0.insert(example.kind, (now, example));
         }
         has_room
     }
@@ -54,7 +59,8 @@ impl CurrentErrors {
     pub(super) fn likely_cause(&self, known: &KnownErrors) -> Option<String> {
         let rank = |(at, it): &&(Duration, ErrorExample)| {
             let first_seen = known.0.get(&it.kind).map(|(first, _)| *first);
-            (!it.is_echo, first_seen, *at)
+            let lead = HEAD_START * u32::from(it.is_recurring);
+            (!it.is_echo, first_seen.map(|first| first + lead), *at)
         };
         self.0
             .values()
@@ -75,6 +81,7 @@ mod tests {
             kind,
             line: line.to_owned(),
             is_echo: kind == 0,
+            is_recurring: false,
         };
         old.record(Duration::ZERO, &example(9, "cache miss"), &mut known);
         for (second, kind, line) in [
@@ -95,5 +102,26 @@ mod tests {
             (10..5_000).filter(|kind| old.record(CURRENT, &example(*kind, ""), &mut known));
         assert_eq!(fitting.count(), REPORTED_MAX - 1);
         assert_eq!(known.0.len(), KNOWN_MAX);
+    }
+
+    #[test]
+    fn a_single_line_outranks_a_recurring_error_only_if_that_is_long_known() {
+        for (second, expected) in [(30, "KeyError"), (601, "disk is full")] {
+            let (mut known, mut current) = (KnownErrors::default(), CurrentErrors::default());
+            for (second, kind, line, is_recurring) in [
+                (0, 1, "KeyError", true),
+                (second, 1, "KeyError", false),
+                (second, 2, "disk is full", false),
+            ] {
+                let example = ErrorExample {
+                    kind,
+                    line: line.to_owned(),
+                    is_echo: false,
+                    is_recurring,
+                };
+                current.record(Duration::from_secs(second), &example, &mut known);
+            }
+            assert_eq!(current.likely_cause(&known).unwrap(), expected);
+        }
     }
 }

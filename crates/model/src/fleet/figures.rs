@@ -55,6 +55,8 @@ pub struct ErrorExample {
     pub line: String,
     /// It only repeats that something has failed, as an access log does.
     pub is_echo: bool,
+    /// The instance has written it more than once lately.
+    pub is_recurring: bool,
 }
 
 /// The requests that a load balancer has passed to an instance. They go on counting across its boots.

@@ -115,14 +115,13 @@ fn instance_figures(status: &GuestStatus) -> InstanceFigures {
     };
     let durations = status.counters.map(|counters| counters.durations);
     // An older daemon picks no examples.
-    let examples = status
-        .error_kinds
-        .iter()
-        .take(ERROR_KINDS_MAX)
-        .chain(&status.last_error);
-    let examples = examples
-        .map(|line| one_line(line))
-        .map(|line| ErrorExample {
+    let picked = status.error_kinds.iter().take(ERROR_KINDS_MAX);
+    let recurring = status.recurring_errors.iter().take(ERROR_KINDS_MAX);
+    let others = picked.chain(&status.last_error);
+    let examples = (recurring.map(|line| (one_line(line), true)))
+        .chain(others.map(|line| (one_line(line), false)))
+        .map(|(line, is_recurring)| ErrorExample {
+            is_recurring,
             kind: error_kind(&line),
             is_echo: cause::is_echo(&line),
             line,
