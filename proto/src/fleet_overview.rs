@@ -109,8 +109,40 @@ impl v1::ReleasePeriod {
     }
 }
 
+/// A chart's name and unit, and how to read its value from a point.
+pub type FigureChart = (
+    &'static str,
+    &'static str,
+    fn(&v1::ReleasePeriod) -> Option<f64>,
+);
+
+impl v1::FleetOverview {
+    /// The charts of its points.
+    pub fn charts(&self) -> [FigureChart; 6] {
+        let latency: FigureChart = match all_have_p95(&self.points) {
+            true => ("Latency, p95", "ms", |it| it.latency_ms(true)),
+            false => ("Latency, mean", "ms", |it| it.latency_ms(false)),
+        };
+        [
+            ("Requests", "/s", v1::ReleasePeriod::request_rate),
+            ("Failed requests", "%", v1::ReleasePeriod::failed_percent),
+            latency,
+            ("CPU per instance", "%", v1::ReleasePeriod::cpu_percent),
+            (
+                "Memory, largest instance",
+                "MiB",
+                v1::ReleasePeriod::memory_mib,
+            ),
+            // A kill that ends a service is also a restart.
+            ("Restarts and OOM kills", "", |it| {
+                Some(it.restarts.max(it.oom_kills) as f64)
+            }),
+        ]
+    }
+}
+
 /// Whether all of these that have a latency also have its percentile, so that one measure fits all.
-pub fn all_have_p95<'a>(periods: impl IntoIterator<Item = &'a v1::ReleasePeriod>) -> bool {
+fn all_have_p95<'a>(periods: impl IntoIterator<Item = &'a v1::ReleasePeriod>) -> bool {
     let mut all = periods.into_iter();
     all.all(|it| it.p95_us.is_some() || it.mean_us.is_none())
 }

@@ -102,6 +102,7 @@ impl FleetMeter {
         more.covered_ms = covered_ms;
         if !was_running && self.incumbent != sums.release {
             more.started_after.clone_from(&self.incumbent);
+            more.started_at_ms = (cx.now.as_millis() % MINUTE_MS) as u32;
         }
         let minute = cx.now.as_millis() / MINUTE_MS;
         self.add_error_kinds(minute / MINUTES_PER_DAY, &sums.error_kinds, &mut more);
@@ -243,6 +244,7 @@ pub(super) fn add_minute(sums: &mut ReleaseMinute, more: &ReleaseMinute) {
     }
     if sums.started_after.is_empty() {
         sums.started_after.clone_from(&more.started_after);
+        sums.started_at_ms = more.started_at_ms;
     }
     sums.error_kinds.extend_from_slice(&more.error_kinds);
     sums.lacks_error_kinds |= more.lacks_error_kinds;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use oast_guest_protocol::error_kind;
+use oast_guest_protocol::{cause, error_kind};
 use oast_model::fleet::RequestDurations;
 use oast_model::time::Timestamp;
 use oast_proto::v1;
@@ -58,7 +58,7 @@ pub(crate) fn summarize(
             .filter(|it| !it.started_after.is_empty());
         started.map(|it| v1::ReleaseStart {
             release: it.release.clone(),
-            at_ms: minute.minute * MINUTE_MS,
+            at_ms: minute.minute * MINUTE_MS + u64::from(it.started_at_ms),
         })
     });
     let releases = by_release(&minutes);
@@ -134,9 +134,10 @@ fn review_release(
     let old_lines = previous.iter().flat_map(|it| &it.sums.error_kinds);
     let mut known: BTreeSet<u64> = old_lines.map(|line| error_kind(line)).collect();
     let lines = own.sums.error_kinds.iter();
-    let new: Vec<&String> = lines
+    let mut new: Vec<&String> = lines
         .filter(|line| known.insert(error_kind(line)))
         .collect();
+    new.sort_by_key(|line| cause::is_echo(line));
     let more = new.len().saturating_sub(NEW_ERRORS_MAX);
     let omissions = [
         (more > 0).then(|| format!("and {more} more")),
@@ -276,6 +277,19 @@ mod tests {
         assert_eq!(overview.releases[2].new_error_lines, ["KeyError: 'price'"]);
         assert_eq!(overview.watched_since_ms, 1_510_000);
         assert!(overview.notices[0].starts_with("no figures for a short part"));
+    }
+
+    #[test]
+    fn a_start_has_its_second_and_an_exception_comes_before_its_echo() {
+        let lines = ["ERROR in app: Exception on /cart [GET]", "KeyError: 'id'"];
+        let mut meter = FleetMeter::default();
+        meter.sample(at(70), vec![sums("web:1", 5, 0)]);
+        let mut new = sums("web:2", 5, 10);
+        new.error_kinds = lines.map(str::to_owned).into();
+        meter.sample(at(75), vec![new]);
+        let overview = summarize(meter.unstored(), at(80).now, 1);
+        assert_eq!(overview.starts[0].at_ms, 75_000);
+        assert_eq!(overview.releases[0].new_error_lines, [lines[1], lines[0]]);
     }
 
     #[test]

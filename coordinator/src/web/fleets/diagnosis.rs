@@ -90,10 +90,7 @@ fn instance_link(fleet: &str, instance: &str) -> Markup {
 /// A release, linked to its version.
 pub(crate) fn release_link(release: &str) -> Markup {
     let (version, revision) = release.split_once('+').unwrap_or((release, ""));
-    html! {
-        (words::version_link(version))
-        @if !revision.is_empty() { span.quiet title="settings revision" { "+" (revision) } }
-    }
+    words::release_link(version, revision.parse().unwrap_or(0))
 }
 
 /// An instance's condition or a unit's state.

@@ -3,9 +3,10 @@
 use std::fmt::Write as _;
 
 use maud::{Markup, html};
-use oast_proto::fleet_overview::{REVIEW_COLUMNS, all_have_p95, format_quantity};
+use oast_proto::fleet_overview::{FigureChart, REVIEW_COLUMNS, format_quantity};
 use oast_proto::v1;
 
+use super::diagnosis::release_link;
 use crate::web::words;
 
 /// The periods to choose from, in hours.
@@ -16,34 +17,11 @@ const HEIGHT: f64 = 100.0;
 /// The deployments that are named below the charts.
 const NAMED_STARTS: usize = 8;
 
-type FigureReader<'a> = &'a dyn Fn(&v1::ReleasePeriod) -> Option<f64>;
-
 pub(super) fn charts_section(
     fleet: &v1::Fleet,
     overview: &v1::FleetOverview,
     hours: u32,
 ) -> Markup {
-    let is_p95 = all_have_p95(&overview.points);
-    let latency = if is_p95 {
-        "Latency, p95"
-    } else {
-        "Latency, mean"
-    };
-    let charts: [(&str, &str, FigureReader<'_>); 6] = [
-        ("Requests", "/s", &v1::ReleasePeriod::request_rate),
-        ("Failed requests", "%", &v1::ReleasePeriod::failed_percent),
-        (latency, "ms", &|it| it.latency_ms(is_p95)),
-        ("CPU per instance", "%", &v1::ReleasePeriod::cpu_percent),
-        (
-            "Memory, largest instance",
-            "MiB",
-            &v1::ReleasePeriod::memory_mib,
-        ),
-        // A kill that ends a service is also a restart.
-        ("Restarts and OOM kills", "", &|it| {
-            Some(it.restarts.max(it.oom_kills) as f64)
-        }),
-    ];
     let marks = chart_marks(fleet, overview);
     let named = &overview.starts[overview.starts.len().saturating_sub(NAMED_STARTS)..];
     html! {
@@ -54,7 +32,7 @@ pub(super) fn charts_section(
             } }
         }
         @if overview.points.is_empty() { p.empty { "No figures in this period." } } @else {
-            div.trends { @for (name, unit, read) in charts { (line_chart(overview, name, unit, read, &marks)) "\n" } }
+            div.trends { @for chart in overview.charts() { (line_chart(overview, chart, &marks)) "\n" } }
             p.facts.legend {
                 span { "Dashed lines mark deployments, and red areas failures." }
                 @for start in named { span { (release_link(&start.release)) " " (words::past_time(start.at_ms)) } }
@@ -62,12 +40,6 @@ pub(super) fn charts_section(
         }
         @for notice in &overview.notices { p.quiet { (words::render_message(&sentence(notice))) } }
     }
-}
-
-/// In the colour of the release's lines.
-fn release_link(release: &str) -> Markup {
-    let (version, revision) = release.split_once('+').unwrap_or((release, ""));
-    words::release_link(version, revision.parse().unwrap_or(0))
 }
 
 fn sentence(notice: &str) -> String {
@@ -111,9 +83,7 @@ fn chart_marks(fleet: &v1::Fleet, overview: &v1::FleetOverview) -> Markup {
 
 fn line_chart(
     overview: &v1::FleetOverview,
-    name: &str,
-    unit: &str,
-    read: FigureReader<'_>,
+    (name, unit, read): FigureChart,
     marks: &Markup,
 ) -> Markup {
     let points = overview.points.iter();

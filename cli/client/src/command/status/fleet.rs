@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use oast_proto::fleet_overview::{TimelineEntry, all_have_p95, format_quantity};
+use oast_proto::fleet_overview::{FigureChart, TimelineEntry, format_quantity};
 use oast_proto::release::release_name;
 use oast_proto::v1;
 use serde::Serialize;
@@ -126,23 +126,8 @@ fn render_facts(fleet: &v1::Fleet, overview: &v1::FleetOverview) -> String {
     ])
 }
 
-type FigureReader<'a> = &'a dyn Fn(&v1::ReleasePeriod) -> Option<f64>;
-
 /// Each column shows the highest value of a release within it.
 fn render_charts(overview: &v1::FleetOverview) -> String {
-    let is_p95 = all_have_p95(&overview.points);
-    let latency = if is_p95 {
-        "Latency, p95"
-    } else {
-        "Latency, mean"
-    };
-    let charts: [(&str, &str, FigureReader<'_>); 5] = [
-        ("Requests", "/s", &v1::ReleasePeriod::request_rate),
-        ("Failed requests", "%", &v1::ReleasePeriod::failed_percent),
-        (latency, "ms", &|it| it.latency_ms(is_p95)),
-        ("CPU per instance", "%", &v1::ReleasePeriod::cpu_percent),
-        ("Memory, largest", "MiB", &v1::ReleasePeriod::memory_mib),
-    ];
     let span_ms = overview.until_ms.saturating_sub(overview.from_ms).max(1);
     let column_of = |at_ms: u64| {
         let column = at_ms
@@ -151,7 +136,7 @@ fn render_charts(overview: &v1::FleetOverview) -> String {
             / span_ms;
         (column as usize).min(COLUMNS - 1)
     };
-    let row = |(name, unit, read): (&str, &str, FigureReader<'_>)| {
+    let row = |(name, unit, read): FigureChart| {
         let mut columns: [Option<f64>; COLUMNS] = [None; COLUMNS];
         for point in &overview.points {
             let column = &mut columns[column_of(point.from_ms)];
@@ -167,7 +152,7 @@ fn render_charts(overview: &v1::FleetOverview) -> String {
             format_quantity(highest, unit),
         ])
     };
-    let mut rows: Vec<[String; 3]> = charts.into_iter().filter_map(row).collect();
+    let mut rows: Vec<[String; 3]> = overview.charts().into_iter().filter_map(row).collect();
     if !overview.starts.is_empty() {
         let mut marks = ['·'; COLUMNS];
         for start in &overview.starts {
