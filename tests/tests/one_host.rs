@@ -370,7 +370,10 @@ fn caddys_faults_are_reported(hosts: &Hosts) -> Result<()> {
     lists("healthy").map(drop)
 }
 
+/// Its log outlasts that restart, and one of the local cloud.
 fn a_full_instance_is_restarted(hosts: &Hosts) -> Result<()> {
+    let live = r#"oast fleet logs feeds -n 10000 -o jsonl | grep '"stored":false'"#;
+    hosts.on("s1", &format!("{live} | tail -n 1 | grep . > /root/line"))?;
     let limit =
         "sed -i s/4GiB/100MiB/ /etc/oast/local-cloud.toml; systemctl restart oast-local-cloud";
     hosts.on("s1", limit)?;
@@ -386,7 +389,8 @@ fn a_full_instance_is_restarted(hosts: &Hosts) -> Result<()> {
         "s1",
         "journalctl -u oast-local-cloud | grep 'wrote more than 100MiB'",
     )?;
+    hosts.eventually("s1", &run("test ! -e /var/tmp/filler"))?;
     hosts
-        .eventually("s1", &run("test ! -e /var/tmp/filler"))
+        .eventually("s1", &format!("{live} | grep -F -f /root/line"))
         .map(drop)
 }

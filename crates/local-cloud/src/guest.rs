@@ -1,4 +1,5 @@
-//! What the cloud gives an instance's guest daemon: its identity, its secret and a place for state.
+//! What the cloud gives an instance's guest daemon: its identity, its secret, and places for state and
+//! for the journal.
 //!
 //! The secret is the key of the instance's proof and of its stored release. It lasts for one
 //! machine: a restart keeps it, and a reimage replaces it together with the state.
@@ -10,7 +11,7 @@ use std::os::unix::fs::{DirBuilderExt as _, chown};
 use std::path::Path;
 use std::time::Duration;
 
-use camino::Utf8Path;
+use camino::{Utf8Path, Utf8PathBuf};
 use oast_daemon::random;
 use oast_guest_protocol::app::ImageApp;
 use oast_guest_protocol::layout::{
@@ -25,6 +26,7 @@ use super::units::ImageTree;
 
 /// In [`INSTANCE_DIR`]: the memory limit, which an instance on a cgroup v1 host cannot see.
 const MEMORY_FILE: &str = "memory";
+const JOURNAL_DIR: &str = "/var/log/journal";
 const INSTANCE_DIR_BYTES: u64 = 1 << 20;
 /// A team can edit its image's description, so its stop timeouts are limited here too.
 const STOP_TIMEOUT_MAX: Duration = Duration::from_secs(60 * 60);
@@ -57,6 +59,12 @@ impl GuestCredentials {
         self.secret.as_bytes()
     }
 
+    /// The content of `/etc/machine-id`. journald reads and trims only the journal of its own ID.
+    pub(crate) fn machine_id(&self) -> String {
+        let key = blake3::derive_key("oast local cloud machine ID", self.secret());
+        format!("{}\n", &blake3::Hash::from_bytes(key).to_hex()[..32])
+    }
+
     /// Whether this machine made `tag` for `binding`.
     #[must_use]
     pub fn is_proof(&self, binding: &[u8], tag: &[u8]) -> bool {
@@ -80,7 +88,13 @@ pub(crate) fn stop_timeout(tree: &ImageTree) -> Duration {
     Duration::from_millis(longest.unwrap_or(0)).min(STOP_TIMEOUT_MAX)
 }
 
-/// Adds the credentials, in memory, and the state directory to a boot.
+/// Where a machine's journal outlasts its boots. It is not inside `state`, where the instance could
+/// replace it with a link.
+pub(crate) fn journal_folder(state: &Utf8Path) -> Utf8PathBuf {
+    state.with_extension("journal")
+}
+
+/// Adds the credentials, in memory, the state directory and the journal to a boot.
 pub(crate) fn add_guest_files(
     spec: &mut SandboxSpec,
     credentials: &GuestCredentials,
@@ -93,6 +107,11 @@ pub(crate) fn add_guest_files(
     chown(state, root, root)?;
     let bind = BindMount::writable(state.as_std_path(), STATE_DIR);
     spec.binds.push(bind);
+    let journal = journal_folder(state);
+    folders.mode(0o755).create(&journal)?;
+    chown(&journal, root, root)?;
+    spec.binds
+        .push(BindMount::writable(journal.as_std_path(), JOURNAL_DIR));
     spec.tmpfs.push(TmpfsMount {
         target: INSTANCE_DIR.into(),
         mode: 0o700,
@@ -120,8 +139,6 @@ pub(crate) fn add_guest_files(
 
 #[cfg(test)]
 mod tests {
-    use camino::Utf8PathBuf;
-
     use super::*;
 
     #[test]

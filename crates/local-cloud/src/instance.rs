@@ -11,7 +11,8 @@
 //! that init stays up. Otherwise the enabled application units are read and run (`units`). Under
 //! `auto`, an init that exits right after starting is abandoned permanently in favour of units.
 //! Every instance's state includes the mode that ran. An instance's root is re-created for each
-//! boot, so its writes are lost, as with a reimage. Only the guest daemon's state is kept.
+//! boot, so its writes are lost, as with a reimage. Only the guest daemon's state, and the journal
+//! that it reads, are kept.
 //!
 //! The guest daemon and a memory limit need the image's init. They never fall back to units.
 
@@ -466,7 +467,8 @@ impl ReadySandbox {
         let (targets, host) = (&self.spec.options.connect, &self.host);
         let outbound = outbound::forward_ports(&dialer, targets, &host.clock, &host.tasks).await?;
         let guest_state = self.spec.options.guest.iter().map(|(_, state)| state);
-        let folders = guest_state.chain([&self.folder]).cloned().collect();
+        let kept = guest_state.flat_map(|state| [state.clone(), guest::journal_folder(state)]);
+        let folders = kept.chain([self.folder.clone()]).collect();
         Ok(LiveSandbox {
             outbound: (outbound, egress),
             disk: self.spec.options.disk.map(|bytes| DiskLimit {

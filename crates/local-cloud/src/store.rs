@@ -189,8 +189,9 @@ impl CloudStore {
     /// A directory cannot be removed.
     pub fn prune_guest_state(&self, record: &InstanceRecord) -> Result<(), CloudStoreError> {
         let current = self.guest_state(record);
+        let kept = [crate::guest::journal_folder(&current), current];
         let all = list_directory(&self.states(&record.set, &record.id))?;
-        let mut earlier = all.iter().filter(|folder| **folder != current);
+        let mut earlier = all.iter().filter(|folder| !kept.contains(folder));
         earlier.try_for_each(|folder| remove_tree(folder))
     }
 

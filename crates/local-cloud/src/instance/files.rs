@@ -27,8 +27,9 @@ pub(super) fn write_instance_files(
     write("etc/hostname", &format!("{hostname}\n"))?;
     let hosts = format!("127.0.0.1 localhost {hostname}\n::1 localhost\n");
     write("etc/hosts", &hosts)?;
-    // Leave it empty, so that the image's init generates one and instances never share an identity.
-    write("etc/machine-id", "")?;
+    // If it is empty, the image's init generates one, so instances never share an identity.
+    let machine_id = options.guest.as_ref().map(|(it, _)| it.machine_id());
+    write("etc/machine-id", &machine_id.unwrap_or_default())?;
     if options.permits.is_some() {
         write("etc/resolv.conf", "nameserver 127.0.0.1\n")?;
     }
