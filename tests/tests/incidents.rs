@@ -2,7 +2,7 @@
 //! failure, and Chromium finds its cause on the page that the message links to.
 
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
 use oast_tests::browser::{CHROMIUM, LoginBrowser};
@@ -13,7 +13,7 @@ use oast_tests::ports::Ports;
 use oast_tests::traffic::Traffic;
 use oast_tests::wait::{seen, until};
 use oast_tests::{http, need};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::services::shop::{FLEETS, PRODUCTION, QUEUE, STAGING, Shop, ShopSite, expect};
 use crate::services::story::SECRET_MARK;
@@ -133,6 +133,8 @@ async fn play(shop: &Shop<'_>, mail: &Mailpit, browser: &LoginBrowser) -> Result
 
     // The health checks keep passing throughout.
     let _visitors = visit(production);
+    // The next release is compared with these requests.
+    let early_testers = visit(staging);
     let began = Instant::now();
     allow_login(shop, PRODUCTION, false)?;
     let refused = message(mail, &format!("Failing: fleet {PRODUCTION}")).await?;
@@ -148,6 +150,7 @@ async fn play(shop: &Shop<'_>, mail: &Mailpit, browser: &LoginBrowser) -> Result
         &[("#events", cause), ("#about", "Live")],
     )?;
 
+    drop(early_testers);
     allow_login(shop, QUEUE, false)?;
     shop.change(QUEUE, |keys| {
         keys["jobs"] = json!([{"command": "prune", "cron": "* * * * *"}]);
@@ -220,6 +223,7 @@ async fn play(shop: &Shop<'_>, mail: &Mailpit, browser: &LoginBrowser) -> Result
     ensure!(failures.count() == 3 && all.len() <= 6, "{text}");
     ensure!(!text.contains(SECRET_MARK), "{text}");
     wrong_setting_and_leak(user, mail).await?;
+    figures_outlast_their_leader(shop).await?;
 
     // A rename restarts the fleet's watch, and its stored lines carry the former name.
     shop.oast("team rename demo store --yes")?;
@@ -232,6 +236,33 @@ async fn play(shop: &Shop<'_>, mail: &Mailpit, browser: &LoginBrowser) -> Result
         &shop.oast(&format!("fleet logs {STAGING} --search price"))?,
         &[line],
     )
+}
+
+async fn figures_outlast_their_leader(shop: &Shop<'_>) -> Result<()> {
+    let overview = || {
+        let shown = shop.oast(&format!("status {STAGING} -o json"))?;
+        anyhow::Ok(serde_json::from_str::<Value>(&shown)?["overview"].take())
+    };
+    let before = overview()?;
+    let killed_ms = UNIX_EPOCH.elapsed()?.as_millis() as u64;
+    shop.farm.kill("member-1").await?;
+    shop.farm.begin("member-1").await?;
+    shop.farm.leader().await?;
+    let after = until("the next leader's figures", LIMIT, async || {
+        let after = overview()?;
+        let is_resumed = after["watchedSinceMs"].as_u64() > Some(killed_ms);
+        Ok(seen(is_resumed.then(|| after.clone()), after.to_string()))
+    })
+    .await?;
+    // A point is one minute, so no lost one began more than two minutes ago.
+    let older = |overview: &Value| {
+        let points = overview["points"].as_array().into_iter().flatten();
+        let older = points.filter(|it| it["untilMs"].as_u64() < Some(killed_ms - 60_000));
+        Vec::from_iter(older.cloned())
+    };
+    let is_kept = !older(&before).is_empty() && older(&before) == older(&after);
+    ensure!(is_kept, "{before}\n{after}");
+    expect(&after["notices"].to_string(), &["no figures for"])
 }
 
 async fn wrong_setting_and_leak(user: (&Shop<'_>, &LoginBrowser), mail: &Mailpit) -> Result<()> {
