@@ -223,7 +223,6 @@ async fn play(shop: &Shop<'_>, mail: &Mailpit, browser: &LoginBrowser) -> Result
     ensure!(failures.count() == 3 && all.len() <= 6, "{text}");
     ensure!(!text.contains(SECRET_MARK), "{text}");
     wrong_setting_and_leak(user, mail).await?;
-    figures_outlast_their_leader(shop).await?;
 
     // A rename restarts the fleet's watch, and its stored lines carry the former name.
     shop.oast("team rename demo store --yes")?;
@@ -298,11 +297,12 @@ async fn wrong_setting_and_leak(user: (&Shop<'_>, &LoginBrowser), mail: &Mailpit
     // Only a child is killed, and the service keeps answering.
     http::get(&shop.serving(STAGING, 1).await?[0], "/leak")?;
     let killed = only_message("memory").await?;
+    let parts = [("#events", "memory"), ("#releases", "1 OOM")];
+    follow_link(user, &killed, "leak", &parts)?;
+    figures_outlast_their_leader(shop).await?;
+    let shown = shop.oast(&format!("fleet show {STAGING}"))?;
+    let reason = shown.lines().find(|line| line.starts_with("Reason"));
+    expect(reason.unwrap_or_default(), &["ran out of memory"])?;
     shop.oast(&format!("fleet restart {STAGING} --yes"))?;
-    follow_link(
-        user,
-        &killed,
-        "leak",
-        &[("#events", "memory"), ("#releases", "1 OOM")],
-    )
+    follow_link(user, &killed, "leak-later", &parts[..1])
 }

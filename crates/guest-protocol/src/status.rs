@@ -58,6 +58,8 @@ pub struct GuestService {
     /// exit, before the restart.
     pub restarts: u32,
     pub oom_kills: u32,
+    /// How long ago a status first showed that number. `None` without a kill.
+    pub oom_kill_age_ms: Option<u64>,
     /// CPU time of all its processes, across restarts.
     pub cpu_micros: u64,
     /// Memory in use now, without file cache.

@@ -407,6 +407,7 @@ impl GuestInstance {
                 state: service.state,
                 restarts: tally.restarts,
                 oom_kills: tally.oom_kills(),
+                oom_kill_age_ms: None,
                 cpu_micros: tally.cpu_micros(),
                 memory_bytes: group.map_or(0, |group| group.memory_bytes()),
                 log_lines: tally.log_lines,
@@ -419,6 +420,11 @@ impl GuestInstance {
         let attributed = attributed.fold(0, u32::saturating_add);
         if let Some(first) = services.first_mut() {
             first.oom_kills += cgroup::sandbox_oom_kills(&self.machine).saturating_sub(attributed);
+        }
+        for service in &mut services {
+            let tally = state.tally.services.get_mut(&service.name);
+            service.oom_kill_age_ms =
+                tally.and_then(|it| it.kill_age_ms(service.oom_kills, sys::now_ms()));
         }
         if state.probes.metrics.is_some() {
             state.is_scrape_due = true;

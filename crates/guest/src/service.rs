@@ -35,6 +35,9 @@ pub(crate) struct ServiceTally {
     pub(crate) error_lines: u64,
     /// The exits that were attributed to a lack of memory.
     pub(crate) oom_exits: u64,
+    /// The last reported number of kills, and since when on the monotonic clock.
+    #[serde(default)]
+    reported_kills: (u32, u64),
     /// The sum of all groups before `recent`.
     earlier: GroupCounters,
     /// The previous group and the current one. The last reading of the previous one can arrive
@@ -61,6 +64,14 @@ impl ServiceTally {
     pub(crate) fn oom_kills(&self) -> u32 {
         let kills = self.total().oom_kills.unwrap_or(0).max(self.oom_exits);
         kills.try_into().unwrap_or(u32::MAX)
+    }
+
+    /// How long the service has had this number of kills.
+    pub(crate) fn kill_age_ms(&mut self, kills: u32, now_ms: u64) -> Option<u64> {
+        if kills > self.reported_kills.0 {
+            self.reported_kills = (kills, now_ms);
+        }
+        (kills > 0).then(|| now_ms.saturating_sub(self.reported_kills.1))
     }
 
     fn total(&self) -> GroupCounters {
@@ -202,5 +213,8 @@ mod tests {
         }
         tally.oom_exits = 1;
         assert_eq!((tally.cpu_micros(), tally.oom_kills()), (70, 2));
+        let ages =
+            [(0, 10), (2, 20), (2, 50), (3, 60)].map(|(kills, at)| tally.kill_age_ms(kills, at));
+        assert_eq!(ages, [None, Some(0), Some(30), Some(0)]);
     }
 }

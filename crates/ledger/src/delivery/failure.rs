@@ -56,7 +56,10 @@ fn incident_lines(
         }
         None => {
             let lasted = rounded(incident.at.since(incident.began_at));
-            lines.push(format!("Lasted: {lasted}, from {}", incident.began_at));
+            let began_at = incident.began_at;
+            lines.push(format!(
+                "Lasted: {lasted}, from {began_at} until the status cleared"
+            ));
         }
     }
     let change = incident.change.as_ref();

@@ -229,8 +229,20 @@ impl<'a> ExaminedFleet<'a> {
             })
     }
 
+    /// An older daemon does not date a child's kill, so a new watcher knows only the number.
+    fn has_recorded_kill(&self, view: &InstanceView, report: &ServiceReport) -> bool {
+        let incidents = &self.fleet.incidents;
+        let is_own = matches!(incidents.fault(), Some(FleetFault::OutOfMemory { instance, .. }) if *instance == view.name);
+        let at = incidents.events.last().map(|event| event.at);
+        is_own
+            && report.oom_kills > 0
+            && report.oom_killed_at.is_none()
+            && is_recent(at, Timestamp::EPOCH, self.now)
+    }
+
     fn crash_of(&self, view: &InstanceView, report: &ServiceReport) -> Option<FaultReport> {
-        let is_killed = ran_out_of_memory(report, Timestamp::EPOCH, self.now);
+        let is_killed = ran_out_of_memory(report, Timestamp::EPOCH, self.now)
+            || self.has_recorded_kill(view, report);
         let is_crashing = keeps_exiting(report, Timestamp::EPOCH, self.now)
             && !report.has_exited_cleanly()
             && !self.last_exited_at_start(view, report);

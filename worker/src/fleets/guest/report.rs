@@ -77,7 +77,13 @@ fn service_report(
     let oom_killed_at = match earlier {
         Some(earlier) if earlier.oom_kills == now_seen.oom_kills => earlier.oom_killed_at,
         Some(_) => Some(now),
-        None => restarted_at.filter(|_| exit.is_some_and(|exit| exit.result == OOM_RESULT)),
+        None => match now_seen.oom_kill_age_ms {
+            Some(age_ms) => Some(Timestamp::from_millis(
+                now.as_millis().saturating_sub(age_ms),
+            )),
+            // An older daemon dates only the kill of a main process.
+            None => restarted_at.filter(|_| exit.is_some_and(|exit| exit.result == OOM_RESULT)),
+        },
     };
     let line = exit.and_then(|exit| exit.cause.as_deref());
     ServiceReport {
@@ -167,6 +173,17 @@ fn cpu_now(previous: &GuestReport, now: &InstanceFigures) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_connection_dates_the_kill_of_a_child() {
+        let service = GuestService {
+            oom_kills: 1,
+            oom_kill_age_ms: Some(20_000),
+            ..GuestService::default()
+        };
+        let report = service_report(&service, None, Timestamp::from_millis(90_000));
+        assert_eq!(report.oom_killed_at, Some(Timestamp::from_millis(70_000)));
+    }
 
     #[test]
     fn daemons_and_the_farm_have_the_same_buckets() {

@@ -309,6 +309,20 @@ fn repeated_exits_and_one_kill_for_memory_count_for_ten_minutes() {
 }
 
 #[test]
+fn a_kill_that_a_new_watcher_cannot_date_still_counts_for_ten_minutes() {
+    let mut farm = WatchedFarm::new();
+    for (at, seconds) in [(Some(farm.world.now), 20), (None, 570)] {
+        farm.report(1, |it| {
+            (it.services[0].oom_kills, it.services[0].oom_killed_at) = (1, at)
+        });
+        farm.pass(seconds);
+        assert_eq!(farm.status().state, "failing");
+    }
+    farm.pass(80);
+    assert_eq!(farm.titles(), [FAILING, RECOVERED]);
+}
+
+#[test]
 fn a_service_that_exited_only_while_its_instance_started_is_not_failing() {
     for (exit_second, expected) in [(5, "healthy"), (70, "failing")] {
         let mut farm = WatchedFarm::new();
