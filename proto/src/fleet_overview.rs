@@ -7,6 +7,9 @@ use crate::v1;
 pub const REVIEW_COLUMNS: [&str; 6] =
     ["Requests", "Failed", "Latency", "CPU", "Memory", "Restarts"];
 
+/// A sample can be a second old, which distorts a rate over a shorter time.
+const RATE_TIME_MIN_MS: u64 = 20_000;
+
 /// A failure, a recovery, a failed job or a rollout.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TimelineEntry {
@@ -83,7 +86,9 @@ fn describe_rollout(rollout: &v1::Rollout) -> String {
 impl v1::ReleasePeriod {
     /// Requests per second.
     pub fn request_rate(&self) -> Option<f64> {
-        let requests = self.requests.filter(|_| self.covered_ms > 0)?;
+        let requests = self
+            .requests
+            .filter(|_| self.covered_ms >= RATE_TIME_MIN_MS)?;
         Some(requests as f64 * 1000.0 / self.covered_ms as f64)
     }
 

@@ -106,6 +106,17 @@ impl FleetMeter {
         }
         let minute = cx.now.as_millis() / MINUTE_MS;
         self.add_error_kinds(minute / MINUTES_PER_DAY, &sums.error_kinds, &mut more);
+        if let Some(line) = sums
+            .last_error
+            .as_ref()
+            .filter(|_| more.failed_requests > 0)
+        {
+            let known = &mut self.error_kinds.1;
+            let key = (format!("quoted for {}", more.release), error_kind(line));
+            if known.len() < FLEET_ERROR_KINDS_MAX && known.insert(key) {
+                more.quoted_errors.push(line.clone());
+            }
+        }
         let open = self.open_minute(minute, cx);
         match open
             .releases
@@ -247,6 +258,7 @@ pub(super) fn add_minute(sums: &mut ReleaseMinute, more: &ReleaseMinute) {
         sums.started_at_ms = more.started_at_ms;
     }
     sums.error_kinds.extend_from_slice(&more.error_kinds);
+    sums.quoted_errors.extend_from_slice(&more.quoted_errors);
     sums.lacks_error_kinds |= more.lacks_error_kinds;
 }
 

@@ -133,7 +133,9 @@ fn review_release(
     let previous = named.or_else(|| earlier.last()).map(until_replaced);
     let old_lines = previous.iter().flat_map(|it| &it.sums.error_kinds);
     let mut known: BTreeSet<u64> = old_lines.map(|line| error_kind(line)).collect();
-    let lines = own.sums.error_kinds.iter();
+    // The line that was quoted last is the likeliest cause.
+    let quoted = own.sums.quoted_errors.iter().rev();
+    let lines = quoted.chain(&own.sums.error_kinds);
     let mut new: Vec<&String> = lines
         .filter(|line| known.insert(error_kind(line)))
         .collect();
@@ -186,18 +188,29 @@ fn period(sums: &ReleaseMinute, from: u64, until: u64) -> v1::ReleasePeriod {
     }
 }
 
-/// Counts the minutes without a record from `from` on, but not those before the history begins.
+/// Sums the time without figures from `from` on, but not that before the history begins.
 fn gap_notice(minutes: &[FigureMinute], from: u64, now: u64) -> Option<String> {
     let period = minutes.first()?.minute.max(from)..now;
     let known = minutes.iter().map(|it| it.minute);
     let known: BTreeSet<u64> = known.filter(|minute| period.contains(minute)).collect();
-    let missing = period.count() - known.len();
-    let is_resumed = |it: &FigureMinute| it.resumed_ms > 0 && it.minute >= from;
-    let time = match missing {
-        0 if minutes[1..].iter().any(is_resumed) => "a short part".to_owned(),
-        0 => return None,
-        1 => "1 whole minute".to_owned(),
-        _ => format!("{missing} whole minutes"),
+    let absent_ms = (period.count() - known.len()) as u64 * MINUTE_MS;
+    // A watch that resumes within a minute lacks its start, unless the last leader has stored that.
+    let lost_start = |pair: &[FigureMinute]| {
+        let (before, own) = (&pair[0], &pair[1]);
+        let stored = before
+            .releases
+            .iter()
+            .filter(|_| before.minute == own.minute);
+        let stored_ms = stored.map(|it| it.covered_ms).max().unwrap_or(0);
+        (own.resumed_ms > 0 && own.minute >= from)
+            .then(|| (own.resumed_ms % MINUTE_MS).saturating_sub(stored_ms))
+    };
+    let starts: Vec<u64> = minutes.windows(2).filter_map(lost_start).collect();
+    let time = match (absent_ms + starts.iter().sum::<u64>() + MINUTE_MS / 2) / MINUTE_MS {
+        0 if starts.is_empty() => return None,
+        0 => "a short part".to_owned(),
+        1 => "about 1 minute".to_owned(),
+        missing => format!("about {missing} minutes"),
     };
     Some(format!(
         "no figures for {time} of this period: no instance reported, or the farm had no leader, \
@@ -273,23 +286,35 @@ mod tests {
         let after_rollback = &mut minutes[25];
         after_rollback.releases[0].error_kinds = vec!["KeyError: 'price'".to_owned()];
         after_rollback.resumed_ms = 1_510_000;
-        let overview = summarize(minutes, at(2399).now, 1);
+        let overview = summarize(minutes.clone(), at(2399).now, 1);
         assert_eq!(overview.releases[2].new_error_lines, ["KeyError: 'price'"]);
         assert_eq!(overview.watched_since_ms, 1_510_000);
         assert!(overview.notices[0].starts_with("no figures for a short part"));
+        (minutes[25].resumed_ms, minutes[26].resumed_ms) = (1_556_000, 1_615_000);
+        let notices = summarize(minutes, at(2399).now, 1).notices;
+        assert!(notices[0].starts_with("no figures for about 2 minutes"));
     }
 
     #[test]
-    fn a_start_has_its_second_and_an_exception_comes_before_its_echo() {
-        let lines = ["ERROR in app: Exception on /cart [GET]", "KeyError: 'id'"];
+    fn a_start_has_its_second_and_the_cause_comes_before_other_lines_and_one_echo() {
+        let lines = [
+            "ERROR in app: Exception on /cart [GET]",
+            "ERROR no geoip",
+            "KeyError: 'id'",
+            "ERROR in app: Exception on /pay [GET]",
+        ];
         let mut meter = FleetMeter::default();
         meter.sample(at(70), vec![sums("web:1", 5, 0)]);
         let mut new = sums("web:2", 5, 10);
         new.error_kinds = lines.map(str::to_owned).into();
+        new.last_error = Some(lines[2].to_owned());
         meter.sample(at(75), vec![new]);
         let overview = summarize(meter.unstored(), at(80).now, 1);
         assert_eq!(overview.starts[0].at_ms, 75_000);
-        assert_eq!(overview.releases[0].new_error_lines, [lines[1], lines[0]]);
+        assert_eq!(
+            overview.releases[0].new_error_lines,
+            [lines[2], lines[1], lines[0]]
+        );
     }
 
     #[test]
@@ -302,7 +327,7 @@ mod tests {
         let overview = summarize(twice.collect(), at(2399).now, 24);
         assert_eq!(overview, summarize(minutes.clone(), at(2399).now, 24));
         assert_eq!(overview.points.len(), 4);
-        assert!(overview.notices[0].starts_with("no figures for 3 whole minutes"));
+        assert!(overview.notices[0].starts_with("no figures for about 3 minutes"));
         let later = summarize(minutes, at(8 * 24 * 3600).now, KEPT_HOURS);
         assert!(later.points.is_empty() && later.releases.is_empty());
     }

@@ -2,7 +2,7 @@
 
 use std::hash::{DefaultHasher, Hasher as _};
 
-use crate::severity::has_server_error_status;
+use crate::cause::is_echo;
 
 /// Only so many characters count, which is as much as a worker passes on.
 const EXAMINED: usize = 300;
@@ -17,8 +17,8 @@ const HEX_WORD_MIN: usize = 4;
 pub fn error_kind(line: &str) -> u64 {
     let end = line.char_indices().nth(EXAMINED).map(|(at, _)| at);
     let line = &line[..end.unwrap_or(line.len())];
-    // The paths of an access log are chosen by visitors.
-    if has_server_error_status(line) {
+    // These name no cause, and their paths are chosen by visitors.
+    if is_echo(line) {
         return 0;
     }
     let words = line.split(|c: char| !c.is_alphanumeric());
