@@ -229,15 +229,11 @@ impl<'a> ExaminedFleet<'a> {
             })
     }
 
-    /// An older daemon does not date a child's kill, so a new watcher knows only the number.
+    /// If the open incident is about a kill that the watcher cannot date, it may have been just now.
     fn has_recorded_kill(&self, view: &InstanceView, report: &ServiceReport) -> bool {
-        let incidents = &self.fleet.incidents;
-        let is_own = matches!(incidents.fault(), Some(FleetFault::OutOfMemory { instance, .. }) if *instance == view.name);
-        let at = incidents.events.last().map(|event| event.at);
-        is_own
-            && report.oom_kills > 0
-            && report.oom_killed_at.is_none()
-            && is_recent(at, Timestamp::EPOCH, self.now)
+        let recorded = self.fleet.incidents.fault();
+        matches!(recorded, Some(FleetFault::OutOfMemory { instance, .. }) if *instance == view.name)
+            && is_recent(report.undated_kills_seen_at, Timestamp::EPOCH, self.now)
     }
 
     fn crash_of(&self, view: &InstanceView, report: &ServiceReport) -> Option<FaultReport> {

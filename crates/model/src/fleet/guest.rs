@@ -76,6 +76,8 @@ pub struct ServiceReport {
     pub restarted_at: Option<Timestamp>,
     /// When one of its processes was last killed for lack of memory, by the same clock.
     pub oom_killed_at: Option<Timestamp>,
+    /// When the watcher first saw kills that an older daemon cannot date.
+    pub undated_kills_seen_at: Option<Timestamp>,
 }
 
 impl ServiceReport {

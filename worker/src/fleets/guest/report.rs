@@ -102,6 +102,10 @@ fn service_report(
         last_error: line.map(one_line),
         restarted_at,
         oom_killed_at,
+        undated_kills_seen_at: match earlier {
+            Some(earlier) => earlier.undated_kills_seen_at,
+            None => (now_seen.oom_kills > 0 && now_seen.oom_kill_age_ms.is_none()).then_some(now),
+        },
     }
 }
 
@@ -183,6 +187,13 @@ mod tests {
         };
         let report = service_report(&service, None, Timestamp::from_millis(90_000));
         assert_eq!(report.oom_killed_at, Some(Timestamp::from_millis(70_000)));
+        assert_eq!(report.undated_kills_seen_at, None);
+        let of_older_daemon = GuestService {
+            oom_kill_age_ms: None,
+            ..service
+        };
+        let report = service_report(&of_older_daemon, None, Timestamp::EPOCH);
+        assert_eq!(report.undated_kills_seen_at, Some(Timestamp::EPOCH));
     }
 
     #[test]

@@ -311,13 +311,15 @@ fn repeated_exits_and_one_kill_for_memory_count_for_ten_minutes() {
 #[test]
 fn a_kill_that_a_new_watcher_cannot_date_still_counts_for_ten_minutes() {
     let mut farm = WatchedFarm::new();
-    for (at, seconds) in [(Some(farm.world.now), 20), (None, 570)] {
-        farm.report(1, |it| {
-            (it.services[0].oom_kills, it.services[0].oom_killed_at) = (1, at)
-        });
-        farm.pass(seconds);
-        assert_eq!(farm.status().state, "failing");
-    }
+    let at = Some(farm.world.now);
+    farm.report(1, |it| it.services[0].undated_kills_seen_at = at);
+    assert_eq!(farm.status().state, "healthy", "it may be very old");
+    farm.report(1, |it| it.services[0].oom_killed_at = at);
+    farm.pass(500);
+    let at = Some(farm.world.now);
+    farm.report(1, |it| it.services[0].undated_kills_seen_at = at);
+    farm.pass(590);
+    assert_eq!(farm.status().state, "failing");
     farm.pass(80);
     assert_eq!(farm.titles(), [FAILING, RECOVERED]);
 }
