@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use oast_artifacts::ArtifactStore;
+use oast_artifacts::{ArtifactStore, LogSegmentError};
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
 use oast_daemon::telemetry::error_chain;
@@ -132,8 +132,21 @@ impl HistoryPruner {
                 Ok(true) => PAUSE,
                 Ok(false) => {
                     let is_folder = self.store.backend().folder().is_some();
-                    if is_folder || sweeps.is_multiple_of(SWEEPS_PER_LISTING) {
-                        self.prune_evidence().await;
+                    let is_due = |turn: u64| is_folder || sweeps % SWEEPS_PER_LISTING == turn;
+                    let now_ms = self.clock.wall().as_millis();
+                    let before = now_ms.saturating_sub(EVIDENCE_MS);
+                    // All listings in one minute would exceed an idle farm's requests.
+                    if is_due(1) {
+                        let first_day = first_kept_day(self.clock.wall());
+                        self.prune_store("log tails or figures", move |store| {
+                            let figures = store.prune_figures(first_day);
+                            store.prune_tails(before).and(figures)
+                        })
+                        .await;
+                    }
+                    if is_due(0) {
+                        self.prune_store("evidence", move |store| store.prune_evidence(before))
+                            .await;
                         self.remove_command_logs().await;
                         let mut kept = std::mem::take(&mut here.manual_tasks);
                         kept.extend(view.tasks().iter().map(|(id, _)| *id));
@@ -216,15 +229,13 @@ impl HistoryPruner {
         }
     }
 
-    async fn prune_evidence(&self) {
+    async fn prune_store(
+        &self,
+        what: &str,
+        prune: impl FnOnce(&ArtifactStore) -> Result<(), LogSegmentError> + Send + 'static,
+    ) {
         let store = self.store.clone();
-        let before = self.clock.wall().as_millis().saturating_sub(EVIDENCE_MS);
-        let first_day = first_kept_day(self.clock.wall());
-        let pruning = move || {
-            let figures = store.prune_figures(first_day);
-            let evidence = store.prune_evidence(before).and(figures);
-            store.prune_tails(before).and(evidence)
-        };
+        let pruning = move || prune(&store);
         let pruned = self
             .farm
             .store()
@@ -236,7 +247,7 @@ impl HistoryPruner {
         };
         warn!(
             error,
-            "Failed to remove old evidence, log tails or figures; will retry in the next sweep."
+            what, "Failed to remove old records of instances; will retry in the next sweep."
         );
     }
 
