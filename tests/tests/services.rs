@@ -9,6 +9,7 @@ mod dates;
 mod diagnosis;
 mod hooks;
 mod promises;
+mod reboots;
 mod residue;
 pub(crate) mod shop;
 mod stopping;

@@ -26,6 +26,9 @@ pub const SECRET_FILE: &str = "secret";
 pub const RELEASE_FILE: &str = "release.json";
 /// In [`INSTANCE_DIR`], on a host with cgroup v1: the `memory.oom_control` of the whole instance.
 pub const OOM_FILE: &str = "oom";
+/// In [`INSTANCE_DIR`], on the local cloud: when this boot began, in microseconds since 1970. All
+/// boots have the host's boot ID there, so the journal cannot tell them apart.
+pub const BOOT_TIME_FILE: &str = "boot-time";
 /// In [`INSTANCE_DIR`], for tests: a loopback `ADDRESS:PORT` that simulates Azure's metadata
 /// service.
 pub const METADATA_FILE: &str = "metadata";

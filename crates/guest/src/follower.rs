@@ -1,14 +1,14 @@
 //! Counts the services' log lines as they are written, and feeds syslog. One `journalctl` serves both,
 //! because a second would exceed the daemon's memory limit.
 
-use std::io;
+use std::{fs, io};
 
 use oast_guest_protocol::{layout, severity};
 
 use crate::instance::GuestInstance;
 use crate::syslog::SyslogForwarder;
-use crate::system::journal::{self, JournalEntry, JournalReader};
-use crate::system::machine::keyed_number;
+use crate::system::journal::{JournalEntry, JournalReader, since_option};
+use crate::system::machine::{GuestMachine, keyed_number};
 use crate::system::sys;
 
 /// `journalctl` keeps the files that it has read mapped, so it is replaced when it has grown by this.
@@ -42,10 +42,11 @@ fn follow_journal(
     mut syslog: Option<&mut SyslogForwarder>,
 ) -> io::Result<()> {
     let tally = instance.lock().tally.clone();
+    let boot_micros = local_boot_micros(&instance.machine).filter(|_| tally.cursor.is_none());
     let start = match &tally.cursor {
         Some(cursor) => format!("--cursor={cursor}"),
-        None if syslog.is_some() => "--boot".to_owned(),
-        None => journal::since_option(tally.started_micros),
+        None if syslog.is_some() => boot_micros.map_or_else(|| "--boot".to_owned(), since_option),
+        None => since_option(tally.started_micros),
     };
     let options = ["--follow".to_owned(), "--no-tail".to_owned(), start];
     let units = if syslog.is_some() { &[] } else { units };
@@ -60,7 +61,8 @@ fn follow_journal(
 
             has_grown = kib > *first_kib.get_or_insert(kib) + MAX_GROWTH_KIB;
         }
-        if tally.cursor.as_ref() == Some(&entry.cursor) {
+        let is_of_earlier_boot = boot_micros.is_some_and(|boot| entry.at_micros < boot);
+        if is_of_earlier_boot || tally.cursor.as_ref() == Some(&entry.cursor) {
             continue;
         }
         let state = instance.lock();
@@ -80,6 +82,11 @@ fn follow_journal(
         }
     }
     Ok(())
+}
+
+fn local_boot_micros(machine: &GuestMachine) -> Option<u64> {
+    let text = fs::read_to_string(machine.provided(layout::BOOT_TIME_FILE));
+    text.ok()?.parse().ok()
 }
 
 fn count_entry(instance: &GuestInstance, entry: JournalEntry) {

@@ -15,7 +15,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use oast_daemon::random;
 use oast_guest_protocol::app::ImageApp;
 use oast_guest_protocol::layout::{
-    APP_FILE, IDENTITY_FILE, INSTANCE_DIR, OOM_FILE, SECRET_FILE, STATE_DIR,
+    APP_FILE, BOOT_TIME_FILE, IDENTITY_FILE, INSTANCE_DIR, OOM_FILE, SECRET_FILE, STATE_DIR,
 };
 pub(crate) use oast_guest_protocol::{DAEMON_PORT, HEALTH_PORT};
 use oast_guest_protocol::{InstanceProof, SessionBinding};
@@ -100,6 +100,7 @@ pub(crate) fn add_guest_files(
     credentials: &GuestCredentials,
     state: &Utf8Path,
     idmap: IdMap,
+    now_ms: u64,
 ) -> io::Result<()> {
     let mut folders = fs::DirBuilder::new();
     folders.recursive(true).mode(0o700).create(state)?;
@@ -124,6 +125,7 @@ pub(crate) fn add_guest_files(
     let mut files = vec![
         (IDENTITY_FILE, credentials.identity.clone()),
         (SECRET_FILE, credentials.secret.clone()),
+        (BOOT_TIME_FILE, (now_ms * 1000).to_string()),
     ];
     let memory = spec.cgroup.as_ref().and_then(|group| group.memory);
     files.extend(memory.map(|bytes| (MEMORY_FILE, bytes.to_string())));

@@ -405,7 +405,8 @@ impl ReadySandbox {
                 };
                 let mut spec = SandboxSpec::instance(root, &hostname, group);
                 if let Some((credentials, state)) = &self.spec.options.guest {
-                    guest::add_guest_files(&mut spec, credentials, state, self.host.idmap)
+                    let now_ms = self.host.clock.wall().as_millis();
+                    guest::add_guest_files(&mut spec, credentials, state, self.host.idmap, now_ms)
                         .map_err(|err| BootError::system(format!("prepare {state}"), err))?;
                 }
                 spec.command.extend(INIT_ARGUMENTS.map(str::to_owned));
