@@ -56,7 +56,7 @@ jobs:
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - uses: ./.github/actions/prepare
       - run: docker exec machine sh -c 'apt-get update && apt-get install --yes mmdebstrap umoci'
-      - run: docker exec machine cargo xtask dist
+      - run: docker exec machine cargo xtask dist --image
       - uses: actions/download-artifact@v4
         with:
           path: clients

@@ -1,6 +1,7 @@
 //! Tests that need both the client and a server.
 
 mod member_files;
+mod older_glibc;
 mod saved_files;
 
 use oast_client::command::errors::{all_error_codes, find_error_code};

@@ -44,8 +44,9 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("fish", "usr/share/fish/vendor_completions.d/oast.fish"),
 ];
 
-/// Makes all of them. `--binary FILE` packs an existing binary, and skips the container image
-/// unless `--image` is given. `--any-size` accepts an unoptimized binary.
+/// Makes the packages, and the container image if this user can; `--image` requires it. `--binary
+/// FILE` packs an existing binary, by default without the image. `--any-size` accepts an unoptimized
+/// binary.
 pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     let (mut binary, mut image) = (None, None);
     let mut size_max = BINARY_MAX;
@@ -59,20 +60,11 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
             _ => bail!("usage: dist [--binary FILE] [--any-size] [--image | --no-image]"),
         }
     }
-    let image = image.unwrap_or_else(|| binary.is_none());
     // Check before the build, which takes minutes.
-    if image {
-        for tool in ["mmdebstrap", "umoci"] {
-            ensure!(
-                is_installed(tool),
-                "{tool} is missing: apt-get install {tool}"
-            );
-        }
-        let is_root = capture_stdout(Command::new("id").arg("-u"))?.trim() == "0";
-        ensure!(
-            is_root,
-            "the container image can only be built by root; --no-image skips it"
-        );
+    let wants_image = image.unwrap_or_else(|| binary.is_none());
+    let obstacle = image_obstacle()?.filter(|_| wants_image);
+    if let (Some(true), Some(obstacle)) = (image, &obstacle) {
+        bail!("cannot build the container image: {obstacle}");
     }
     let is_release = binary.is_none();
     let binary = match binary {
@@ -87,8 +79,10 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     let package = PackageTree::of(workspace, &out, &binary, is_release)?;
     package.check(size_max)?;
     let mut packages = vec![package.tarball()?, package.deb()?];
-    if image {
-        packages.push(package.image()?);
+    match obstacle {
+        Some(obstacle) => println!("dist: the container image is left out: {obstacle}"),
+        None if wants_image => packages.push(package.image()?),
+        None => {}
     }
     let names = packages.iter().filter_map(|path| path.file_name());
     let sums = capture_stdout(Command::new("sha256sum").args(names).current_dir(&out))?;
@@ -96,6 +90,16 @@ pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     fs::remove_dir_all(&package.root)?;
     println!("dist: in {}\n{}", out.display(), sums.trim());
     Ok(true)
+}
+
+/// Why the container image cannot be built here.
+fn image_obstacle() -> Result<Option<String>> {
+    if capture_stdout(Command::new("id").arg("-u"))?.trim() != "0" {
+        return Ok(Some("it needs root".to_owned()));
+    }
+    let mut tools = ["mmdebstrap", "umoci"].into_iter();
+    let missing = tools.find(|tool| !is_installed(tool));
+    Ok(missing.map(|tool| format!("{tool} is missing: apt-get install {tool}")))
 }
 
 /// The most recently built Debian package.
@@ -218,7 +222,7 @@ impl PackageTree {
         let missing = unsupported_glibc_versions(&headers);
         ensure!(
             missing.is_empty(),
-            "the binary needs {}, which glibc {}.{} of Ubuntu 22.04 lacks: build it on an older system, without `-z pack-relative-relocs`",
+            "the binary needs {}, which glibc {}.{} of Ubuntu 22.04 lacks: `objdump -T` lists the functions; build it with the default linker, without `-z pack-relative-relocs`",
             missing.join(", "),
             GLIBC.0,
             GLIBC.1
