@@ -15,6 +15,7 @@
 pub mod evidence;
 pub mod log;
 mod proof;
+pub mod serial_log;
 pub mod tails;
 
 use std::collections::BTreeMap;

@@ -92,11 +92,24 @@ pub(crate) async fn run_tests(
     bench.ensure_running(&from).await?;
     let name = bench.machine().cloned();
     let name = name.ok_or_else(|| AttemptError::errored("the new VM is gone"))?;
+    let result = run_checks(bakes, attempt, &name, tests).await;
+    if result.is_err() {
+        bench.log_serial_console(&name).await;
+    }
+    result
+}
+
+async fn run_checks(
+    bakes: &AzureBaker,
+    attempt: &TaskAttempt,
+    name: &ArmName,
+    tests: &[BootTest],
+) -> Result<(), AttemptError> {
     let machine = CheckTarget {
-        dial: Arc::new(address(bakes, &name).await?),
+        dial: Arc::new(address(bakes, name).await?),
         shell: Arc::new(RunCommandShell {
             bakes: bakes.clone(),
-            machine: name,
+            machine: name.clone(),
             kept: RetainedCommands::default(),
             count: AtomicU32::new(0),
         }),

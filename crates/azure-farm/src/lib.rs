@@ -45,6 +45,7 @@ mod preflight;
 mod readiness;
 mod refusal;
 mod scheduled_events;
+mod serial_log;
 mod settings;
 mod source;
 mod task_client;
@@ -157,7 +158,7 @@ impl AzureComponents {
     ) -> Result<AzureComponents, SettingsError> {
         let clock = process.clock.clone();
         let storage = oast_azure::blob::BlobAccess {
-            wire: wire.clone(),
+            wire,
             clock: clock.clone(),
             jitter: Arc::new(RandomJitter),
         };
@@ -189,7 +190,7 @@ impl AzureComponents {
         Ok(AzureComponents {
             copies: GalleryPublisher::new(
                 azure.clone(),
-                storage,
+                storage.clone(),
                 settings,
                 tasks.clone(),
                 cleanup_log.clone(),
@@ -199,7 +200,7 @@ impl AzureComponents {
             // Fleets serve traffic, so their calls must not wait behind bakes.
             fleets: FleetRouter::new(
                 &azure.prioritized(),
-                wire,
+                storage,
                 settings,
                 &clock,
                 &tasks,

@@ -23,7 +23,9 @@ mod source;
 mod upload;
 
 pub use download::{BlobDownloadError, download};
-pub use pages::{LARGEST_WRITE, PAGE, create_page_blob, page_ranges, put_page, read_range};
+pub use pages::{
+    LARGEST_WRITE, PAGE, create_page_blob, page_ranges, put_page, read_end, read_range,
+};
 pub use plan::{ByteSpan, data_runs};
 pub use request::BlobAccess;
 pub use sas::{LinkError, SasUrl};

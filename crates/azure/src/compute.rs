@@ -16,6 +16,7 @@ use crate::problem::{AzureError, ErrorClass, ours};
 
 pub mod capacity;
 pub mod commands;
+pub mod diagnostics;
 pub mod disks;
 pub mod extensions;
 pub mod galleries;

@@ -12,6 +12,7 @@ mod command;
 mod derived;
 mod dispatch;
 mod dry_run;
+mod earlier_form;
 mod farm;
 mod fleets;
 mod images;
@@ -516,7 +517,8 @@ impl Ledger {
 
     /// Applies one committed command. It is deterministic and never fails, but may reject the
     /// command.
-    pub fn apply(&mut self, now: Timestamp, request: CommandRequest) -> AppliedCommand {
+    pub fn apply(&mut self, now: Timestamp, mut request: CommandRequest) -> AppliedCommand {
+        earlier_form::reduce_command(self, &mut request.command);
         let farm = self
             .farm
             .get_mut(&0)

@@ -59,10 +59,9 @@ pub struct VmOptions {
     #[serde(default, skip_serializing_if = "is_unset")]
     #[key(USER_DATA)]
     pub user_data: Option<String>,
-    /// Keeps the serial log and a screenshot in managed storage.
+    /// Keeps the serial log and a screenshot in managed storage. Default: true.
     #[serde(default, skip_serializing_if = "is_unset")]
-    #[key(omit)]
-    pub boot_diagnostics: bool,
+    pub boot_diagnostics: Option<bool>,
 }
 
 impl VmOptions {

@@ -317,5 +317,7 @@ features! {
         Domains = "domains",
         /// The failures and recoveries of fleets and jobs are recorded and announced.
         Incidents = "incidents",
+        /// `bootDiagnostics: false` is stored, because VMs keep their serial log by default.
+        SerialLogs = "serial-logs",
     }
 }

@@ -24,6 +24,7 @@ mod admission;
 mod agent;
 mod boot_source;
 mod capacity;
+mod diagnostics;
 mod disk;
 mod gallery;
 mod group;

@@ -21,6 +21,7 @@ mod instance;
 mod teardown;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
@@ -138,6 +139,8 @@ struct BatchContext<'a> {
     seen: watch::Receiver<Option<FleetObservation>>,
     /// The error of the last provider query, which makes earlier observations stale.
     outage: watch::Receiver<Option<String>>,
+    /// The instances that did not come up.
+    serial_logs: AtomicU32,
 }
 
 impl BatchExecutor {
@@ -161,6 +164,7 @@ impl BatchExecutor {
             image: batch.image.as_ref().map(image_ref),
             seen: observations,
             outage,
+            serial_logs: AtomicU32::new(0),
         };
         tokio::select! {
             output = work.run() => output,

@@ -454,6 +454,14 @@ pub trait FleetProvider: fmt::Debug + Send + Sync + 'static {
     /// Prefetches an image before instances need it.
     async fn prefetch(&self, image: &ImageRef) -> Result<(), ProviderError>;
 
+    /// The end of an instance's serial log. `None` if it has no serial console.
+    async fn serial_log(
+        &self,
+        _instance: &InstanceObservation,
+    ) -> Result<Option<String>, ProviderError> {
+        Ok(None)
+    }
+
     /// Connects to an instance's guest daemon. The caller limits the time, and trusts nothing on the
     /// connection before [`FleetProvider::check_proof`].
     async fn connect_daemon(

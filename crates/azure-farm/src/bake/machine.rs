@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::TryFutureExt as _;
 use oast_artifacts::LogStream;
 use oast_azure::compute::commands::{self, RunCommandScript, ScriptExecution};
 use oast_azure::compute::machines::{self, AdminLogin, VmImage, VmSpec};
@@ -26,6 +27,7 @@ use oast_daemon::secret::Secret;
 use oast_daemon::telemetry::error_chain;
 use oast_model::bake::AzureDisk;
 use oast_model::pipeline::{AzureImageId, OsFamily};
+use oast_worker::runner::serial_log::copy_serial_log;
 use oast_worker::runner::{AttemptError, TaskAttempt};
 use serde_json::{Value, json};
 use tracing::warn;
@@ -34,6 +36,7 @@ use super::tail::OutputTail;
 use super::{AzureBaker, BakeResources};
 use crate::cleanup::{CleanupRecord, RUN};
 use crate::refusal::{attempt_error, operation_attempt_error};
+use crate::serial_log::read_serial_log;
 
 /// Timeout for operations other than scripts, which take minutes at most.
 const SHORT: Duration = Duration::from_secs(20 * 60);
@@ -551,12 +554,18 @@ impl<'a> BuilderVm<'a> {
                 }
                 // Another attempt would wait just as long for the same image.
                 Err(error) if error.problem().has_code("OSProvisioningTimedOut") => {
+                    self.log_serial_console(&name).await;
                     return Err(AttemptError::failed(format!(
                         "the image did not report ready: {}; check its provisioning agent with `oast image lint --azure`",
                         error.problem()
                     )));
                 }
-                Err(error) => return Err(operation_attempt_error("create a VM", &error)),
+                Err(error) => {
+                    if matches!(error, OperationError::Failed { .. }) {
+                        self.log_serial_console(&name).await;
+                    }
+                    return Err(operation_attempt_error("create a VM", &error));
+                }
             }
         }
         Err(AttemptError::errored(format!(
@@ -640,7 +649,20 @@ impl<'a> BuilderVm<'a> {
         let script = self
             .bakes
             .run_script(machine, name, text, limit, secrets, hear);
-        script.await
+        let result = script.await;
+        // A VM that an earlier step has left unable to boot runs no script.
+        if matches!(result, Err(_) | Ok(ScriptResult::Late)) {
+            self.log_serial_console(&present.name).await;
+        }
+        result
+    }
+
+    /// Copies the end of a VM's serial log into the attempt's log.
+    pub(crate) async fn log_serial_console(&self, machine: &ArmName) {
+        let bakes = self.bakes;
+        let id = bakes.scope.compute("virtualMachines", machine);
+        let reading = read_serial_log(&bakes.ask.0, &bakes.storage, &id).map_ok(Some);
+        copy_serial_log(&self.attempt.log, &*bakes.clock, "", reading).await;
     }
 
     /// Waits until the VM has shut itself down.

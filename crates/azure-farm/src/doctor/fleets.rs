@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use oast_azure::blob::BlobAccess;
 use oast_azure::{NoMeter, OpenGate};
 use oast_daemon::clock::SharedClock;
+use oast_daemon::retry::RandomJitter;
 use oast_daemon::task::TaskRegistry;
 use oast_model::fleet::FleetFinding;
 use oast_model::resource::FleetSpec;
@@ -28,7 +30,19 @@ pub async fn examine_fleets(
     let (azure, wire) =
         crate::create_client(&settings, clock, Arc::new(OpenGate), Arc::new(NoMeter))?;
     let tasks = TaskRegistry::new(clock.clone(), Default::default());
-    let router = FleetRouter::new(&azure, wire, &settings, clock, &tasks, &Default::default())?;
+    let storage = BlobAccess {
+        wire,
+        clock: clock.clone(),
+        jitter: Arc::new(RandomJitter),
+    };
+    let router = FleetRouter::new(
+        &azure,
+        storage,
+        &settings,
+        clock,
+        &tasks,
+        &Default::default(),
+    )?;
     let mut all = Vec::new();
     for fleet in fleets {
         let Some(examined) = router.examine(fleet).await else {

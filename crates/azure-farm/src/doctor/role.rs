@@ -93,6 +93,14 @@ pub const FEATURE_ACTIONS: &[(&str, &str)] = &[
         "checking that `azure.identity` exists",
     ),
     (
+        "Microsoft.Compute/virtualMachines/retrieveBootDiagnosticsData/action",
+        "the serial log of a VM that does not come up",
+    ),
+    (
+        "Microsoft.Compute/virtualMachineScaleSets/virtualMachines/retrieveBootDiagnosticsData/action",
+        "the serial log of a VM that does not come up",
+    ),
+    (
         "Microsoft.Network/publicIPAddresses/join/action",
         "adopted instances with a public address",
     ),

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
 use oast_azure::attestation::AttestationVerifier;
-use oast_azure::{AzureClient, ErrorClass, SharedWire};
+use oast_azure::blob::BlobAccess;
+use oast_azure::{AzureClient, ErrorClass};
 use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
 use oast_guest_protocol::{InstanceProof, SessionBinding};
@@ -24,6 +25,7 @@ use super::proof::ProofChecks;
 use super::{AzureProvider, ProviderResult};
 use crate::owner::FarmOwner;
 use crate::refusal::provider_error;
+use crate::serial_log::read_serial_log;
 use crate::settings::{AzureSettings, SettingsError};
 
 /// How the names of the sets for hooks and jobs begin.
@@ -35,6 +37,7 @@ pub struct FleetRouter {
     /// The farm's own group comes first.
     groups: Vec<AzureProvider>,
     proofs: Arc<ProofChecks>,
+    storage: BlobAccess,
 }
 
 /// The part of a fleet that is in one resource group.
@@ -48,7 +51,7 @@ struct GroupView {
 impl FleetRouter {
     pub(crate) fn new(
         azure: &AzureClient,
-        wire: SharedWire,
+        storage: BlobAccess,
         settings: &AzureSettings,
         clock: &SharedClock,
         tasks: &TaskRegistry,
@@ -69,13 +72,18 @@ impl FleetRouter {
             .into_iter()
             .map(open)
             .collect::<Result<_, _>>()?;
+        let wire = storage.wire.clone();
         let verifier =
             AttestationVerifier::new(&settings.attestation, &settings.cloud, wire, clock.clone());
         let proofs = Arc::new(ProofChecks {
             verifier: verifier.map_err(SettingsError::Attestation)?,
             subscription: settings.subscription.clone(),
         });
-        Ok(FleetRouter { groups, proofs })
+        Ok(FleetRouter {
+            groups,
+            proofs,
+            storage,
+        })
     }
 
     pub(super) fn home(&self) -> &AzureProvider {
@@ -371,6 +379,15 @@ impl FleetProvider for FleetRouter {
 
     async fn prefetch(&self, image: &ImageRef) -> ProviderResult<()> {
         self.home().prefetch(image).await
+    }
+
+    async fn serial_log(&self, instance: &InstanceObservation) -> ProviderResult<Option<String>> {
+        let Some(machine_id) = &instance.logs.resource else {
+            return Ok(None);
+        };
+        let read = read_serial_log(&self.home().inner.azure, &self.storage, machine_id).await;
+        read.map(Some)
+            .map_err(|problem| provider_error("read the boot diagnostics", &problem))
     }
 
     async fn check_proof(

@@ -68,7 +68,6 @@ async fn instances_are_regular_vms_with_premium_disks_and_no_zone() {
         assert_ne!(model["securityProfile"]["securityType"], "TrustedLaunch");
         for pointer in [
             "/securityProfile/encryptionAtHost",
-            "/diagnosticsProfile/bootDiagnostics/enabled",
             "/storageProfile/osDisk/diffDiskSettings",
             "/storageProfile/osDisk/managedDisk/diskEncryptionSet",
         ] {

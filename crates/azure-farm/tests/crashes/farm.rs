@@ -262,14 +262,25 @@ impl<'s> Farm<'s> {
     }
 
     /// An attempt under a lease that never ends.
-    pub fn attempt(&self, token: u64) -> TaskAttempt {
-        let clock = SystemClock::shared();
-        let key = SegmentKey {
+    fn log_key(&self, token: u64) -> SegmentKey {
+        SegmentKey {
             run: "r-9".to_owned(),
             task: format!("{:?}", self.cleanup_log.path().file_name())
                 .replace(['"', '(', ')', '.'], "-"),
             attempt: token,
-        };
+        }
+    }
+
+    /// The lines of a finished attempt.
+    pub fn log_of(&self, token: u64) -> String {
+        let log = self.stage.store.read_log(&self.log_key(token));
+        let read = log.expect("a log").read(0, 1 << 20).expect("its lines");
+        let lines: Vec<_> = read.records.into_iter().map(|line| line.payload).collect();
+        String::from_utf8_lossy(&lines.join(&b'\n')).into_owned()
+    }
+
+    pub fn attempt(&self, token: u64) -> TaskAttempt {
+        let (clock, key) = (SystemClock::shared(), self.log_key(token));
         let log = TaskLog::begin(&self.stage.store, &key, clock.clone(), std::iter::empty());
         let contact = Arc::new(LeaderContact::new(clock, Duration::from_secs(1)));
         let lease = HeldLease::new(Seq::from_u64(token), CancellationToken::new(), contact);

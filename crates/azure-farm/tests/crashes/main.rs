@@ -44,6 +44,7 @@ mod readiness;
 mod registry;
 mod rejections;
 mod released_keys;
+mod serial_logs;
 mod set_changes;
 mod site;
 mod stage_copies;

@@ -19,9 +19,9 @@ use tokio_util::sync::CancellationToken;
 use crate::farm::Stage;
 use crate::site::TestSite;
 
-const AGENT: &str = "cloud-init-local.service";
+pub const AGENT: &str = "cloud-init-local.service";
 
-fn copy_of(stage: &Stage, disk: &SampleDisk, agent: Option<&str>) -> ImageCopy {
+pub fn copy_of(stage: &Stage, disk: &SampleDisk, agent: Option<&str>) -> ImageCopy {
     let bytes = disk.bytes(20 << 20);
     let mut copy = ImageCopy {
         name: "shop".parse().expect("a name"),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use azure_storage_blobs::prelude::{BA512Range, Hash};
 use bytes::Bytes;
 use http::Method;
-use http::header::HeaderValue;
+use http::header::{CONTENT_RANGE, HeaderValue};
 use md5::{Digest as _, Md5};
 
 use super::plan::{ByteSpan, normalize_spans};
@@ -172,6 +172,35 @@ pub async fn read_range(
     span: ByteSpan,
     within: Duration,
 ) -> Result<Bytes, AzureError> {
+    let reply = storage.send(&range_request(link, span)?, within).await?;
+    match reply.body.len() as u64 == span.len() {
+        true => Ok(reply.body),
+        false => Err(unreadable_error(
+            "the returned range does not have the requested length",
+        )),
+    }
+}
+
+/// Reads the last `most` bytes of a blob of any type, or all of a shorter one.
+///
+/// # Errors
+/// A request was rejected, as for an empty blob, or the response lacks the size.
+pub async fn read_end(
+    storage: &BlobAccess,
+    link: &SasUrl,
+    most: u64,
+    within: Duration,
+) -> Result<Bytes, AzureError> {
+    let first = range_request(link, ByteSpan { from: 0, until: 1 })?;
+    let reply = storage.send(&first, within).await?;
+    let range = reply.headers.get(CONTENT_RANGE);
+    let size = range.and_then(|range| range.to_str().ok()?.rsplit('/').next()?.parse().ok());
+    let until: u64 = size.ok_or_else(|| unreadable_error("the response lacks the blob's size"))?;
+    let from = until.saturating_sub(most);
+    read_range(storage, link, ByteSpan { from, until }, within).await
+}
+
+fn range_request(link: &SasUrl, span: ByteSpan) -> Result<HttpRequest, AzureError> {
     let mut request = HttpRequest::new(Method::GET, link.signed_url(""));
     let range = format!("bytes={}-{}", span.from, span.until.saturating_sub(1));
     let range =
@@ -179,13 +208,7 @@ pub async fn read_range(
     request.headers.insert("x-ms-range", range);
     let version = HeaderValue::from_static(BLOB_VERSION);
     request.headers.insert("x-ms-version", version);
-    let reply = storage.send(&request, within).await?;
-    match reply.body.len() as u64 == span.len() {
-        true => Ok(reply.body),
-        false => Err(unreadable_error(
-            "the returned range does not have the requested length",
-        )),
-    }
+    Ok(request)
 }
 
 fn unreadable_error(why: &str) -> AzureError {

@@ -185,9 +185,8 @@ fn write_common_properties(profile: &mut Value, vm: &VmOptions) {
     if vm.encryption_at_host {
         profile["securityProfile"]["encryptionAtHost"] = json!(true);
     }
-    if vm.boot_diagnostics {
-        profile["diagnosticsProfile"] = json!({"bootDiagnostics": {"enabled": true}});
-    }
+    let has_diagnostics = vm.boot_diagnostics.unwrap_or(true);
+    profile["diagnosticsProfile"] = json!({"bootDiagnostics": {"enabled": has_diagnostics}});
     if let Some(data) = &vm.user_data {
         profile["userData"] = json!(STANDARD.encode(data));
     }

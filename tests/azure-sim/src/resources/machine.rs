@@ -219,7 +219,9 @@ impl Rules for Machines {
             .clone();
         match action.as_str() {
             "instanceview" => return Ok(Reply::json(200, view::view(world, &resource))),
-            "retrievebootdiagnosticsdata" => return Ok(view::diagnostics(world, &resource)),
+            "retrievebootdiagnosticsdata" => {
+                return super::diagnostics::links(world, &resource, &call.request.base);
+            }
             "generalize" => return generalize(world, &resource, &state),
             "simulateeviction" => return evict_soon(world, &resource),
             _ => {}

@@ -91,6 +91,16 @@ impl Blobs {
         name
     }
 
+    /// Creates a blob with these bytes, and zeros up to the end of a page. Returns its name.
+    pub fn create_with(&mut self, bytes: &[u8], dice: &mut Dice) -> String {
+        let size = (bytes.len() as u64).next_multiple_of(PAGE);
+        let (name, mut pages) = (self.create(size, dice), bytes.to_vec());
+        pages.resize(index(size), 0);
+        let blob = self.blobs.get_mut(&name).expect("it was just created");
+        blob.write(0, size, Some(&pages.into()));
+        name
+    }
+
     /// All bytes of a blob.
     #[must_use]
     pub fn content(&self, name: &str) -> Option<Vec<u8>> {

@@ -12,6 +12,7 @@ use crate::fleets::fleet::image_ref;
 use crate::fleets::guest::release::release_message;
 use crate::fleets::provider::{InstanceObservation, OperationTarget, ProvisioningPhase};
 use crate::runner::AttemptError;
+use crate::runner::serial_log::copy_serial_log;
 
 /// The time between two tries to reach a daemon that is starting.
 const DAEMON_PAUSE: Duration = Duration::from_millis(50);
@@ -130,6 +131,9 @@ impl CommandContext<'_> {
             let rejection = instance.rejection.as_ref().filter(|_| !is_running);
             if is_down(instance) || rejection.is_some() {
                 let why = rejection.unwrap_or(&instance.note);
+                if rejection.is_none() {
+                    self.log_serial_console(instance).await;
+                }
                 return Err(AttemptError::errored(format!(
                     "its instance stopped: {why}"
                 )));
@@ -145,9 +149,17 @@ impl CommandContext<'_> {
                 Err(error) => return Err(AttemptError::error(&error)),
             }
         }
+        if let Some(instance) = &observation {
+            self.log_serial_console(instance).await;
+        }
         Err(AttemptError::failed(format!(
             "its instance was not ready within {patience}: {obstacle}"
         )))
+    }
+
+    async fn log_serial_console(&self, instance: &InstanceObservation) {
+        let reading = self.provider.serial_log(instance);
+        copy_serial_log(&self.attempt.log, &**self.clock, "", reading).await;
     }
 
     /// Deletes the set, and waits until the provider no longer lists it.

@@ -383,6 +383,13 @@ impl FleetProvider for CloudWithDaemons {
         self.provider.prefetch(image).await
     }
 
+    async fn serial_log(
+        &self,
+        instance: &InstanceObservation,
+    ) -> Result<Option<String>, ProviderError> {
+        Ok(Some(format!("console of {}\r\n", instance.id)))
+    }
+
     async fn connect_daemon(
         &self,
         instance: &InstanceObservation,

@@ -5,7 +5,6 @@ use serde_json::{Value, json};
 use super::vm;
 use crate::state::Power;
 use crate::store::Resource;
-use crate::wire::http::Reply;
 use crate::wire::json;
 use crate::world::World;
 
@@ -136,19 +135,4 @@ pub(in crate::resources) fn agent(since: &str) -> Value {
             "time": since,
         }],
     })
-}
-
-/// Returns the serial log's URL, which points to an empty blob.
-pub(super) fn diagnostics(world: &mut World, resource: &Resource) -> Reply {
-    let blob = world.blobs.create(512, &mut world.dice);
-    let until = world.now.after(2 * 3600 * 1000);
-    let link = world.blobs.grant(&blob, false, until, "", &mut world.dice);
-    let name = &resource.name;
-    Reply::json(
-        200,
-        json!({
-            "consoleScreenshotBlobUri": format!("{link}&screenshot={name}"),
-            "serialConsoleLogBlobUri": link,
-        }),
-    )
 }

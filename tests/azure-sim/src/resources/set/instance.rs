@@ -63,6 +63,10 @@ fn profile(of: &Resource, name: &str) -> Value {
             image.clone(),
         );
     }
+    let diagnostics = "properties.virtualMachineProfile.diagnosticsProfile";
+    if let Some(profile) = json::at(&of.body, diagnostics) {
+        json::set(&mut body, "properties.diagnosticsProfile", profile.clone());
+    }
     let login = "properties.virtualMachineProfile.osProfile.adminUsername";
     if let Some(login) = json::text(&of.body, login) {
         json::set(&mut body, "properties.osProfile.adminUsername", login);
@@ -399,6 +403,7 @@ impl Rules for Instances {
             "redeploy",
             "runcommand",
             "simulateeviction",
+            "retrievebootdiagnosticsdata",
         ]
     }
 
@@ -417,6 +422,9 @@ impl Rules for Instances {
         let power = state(&resource).map(|one| one.power);
         let (act, row) = match action.as_str() {
             "instanceview" => return Ok(Reply::json(200, instance_view(world, &resource))),
+            "retrievebootdiagnosticsdata" => {
+                return crate::resources::diagnostics::links(world, &resource, &call.request.base);
+            }
             "simulateeviction" => return evict_soon(world, &resource),
             "runcommand" => return run_command(world, call, &resource, power),
             "start" => (Act::Power(Power::Running), "start"),

@@ -3,6 +3,7 @@
 //! Every step has a short limit and no error ends the batch, because the instance may be serving
 //! errors until it is replaced.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use oast_daemon::clock::with_timeout;
@@ -16,7 +17,8 @@ use super::InstanceReplacement;
 use crate::fleets::diagnosis::{fleet_line, truncate_with_mark};
 use crate::fleets::guest::GuestError;
 use crate::fleets::guest::report::{guest_report, one_line};
-use crate::fleets::provider::{InstanceObservation, ProvisioningPhase};
+use crate::fleets::provider::{InstanceObservation, ProviderHealth, ProvisioningPhase};
+use crate::runner::serial_log::copy_serial_log;
 
 /// The last lines that are stored.
 const LINES: u32 = 200;
@@ -24,6 +26,8 @@ const LINES: u32 = 200;
 const LINE_BYTES: usize = 1 << 10;
 /// The limit for the status, and again for the lines.
 const PATIENCE: Duration = Duration::from_secs(3);
+/// The instances of a batch whose serial log is kept. Most fail for the same reason.
+const SERIAL_LOGS: u32 = 3;
 
 /// Why evidence is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +62,7 @@ impl InstanceReplacement<'_, '_> {
             };
             self.record(&observation, cause, None).await;
         } else if is_repair && (is_down || order.replaces.contains_key(self.name)) {
-            self.record(&observation, EvidenceCause::Unhealthy, None)
+            self.record_with_serial_log(&observation, EvidenceCause::Unhealthy, None)
                 .await;
         }
     }
@@ -67,20 +71,37 @@ impl InstanceReplacement<'_, '_> {
     pub(super) async fn record_failure(&self, reason: &str) {
         let is_removal = self.work.batch.order.action == BatchAction::Remove;
         if let Some(observation) = self.latest().filter(|_| !is_removal) {
-            self.record(&observation, EvidenceCause::Failed, Some(reason))
+            self.record_with_serial_log(&observation, EvidenceCause::Failed, Some(reason))
                 .await;
         }
     }
 
-    async fn record(
+    /// Adds the serial log to the batch's log, unless the instance has evidently come up.
+    async fn record_with_serial_log(
         &self,
         observation: &InstanceObservation,
         cause: EvidenceCause,
         reason: Option<&str>,
     ) {
+        let has_answered = self.record(observation, cause, reason).await;
+        let is_up = has_answered || observation.health == ProviderHealth::Healthy;
+        if !is_up && self.work.serial_logs.fetch_add(1, Ordering::Relaxed) < SERIAL_LOGS {
+            let (executor, prefix) = (self.work.executor, format!("{}: ", self.name));
+            let reading = executor.provider.serial_log(observation);
+            copy_serial_log(&self.work.attempt.log, &*executor.clock, &prefix, reading).await;
+        }
+    }
+
+    /// Returns whether the instance's daemon has answered.
+    async fn record(
+        &self,
+        observation: &InstanceObservation,
+        cause: EvidenceCause,
+        reason: Option<&str>,
+    ) -> bool {
         let (attempt, batch) = (self.work.attempt, self.work.batch);
         let (Some(writer), Some(daemon)) = (&attempt.evidence, self.daemon_of(observation)) else {
-            return;
+            return false;
         };
         let clock = &*self.work.executor.clock;
         let asking = self.work.daemons.ask(observation, &GuestRequest::Status);
@@ -91,6 +112,7 @@ impl InstanceReplacement<'_, '_> {
             _ => Err("it was not running".to_owned()),
         };
         let report = report.map(|status| guest_report(&status, None, clock.wall()));
+        let has_answered = report.is_ok();
         let revision = report.as_ref().ok().and_then(|report| report.revision);
         let release = ReleaseRef {
             version: daemon.version.clone(),
@@ -106,10 +128,10 @@ impl InstanceReplacement<'_, '_> {
         // A fleet that shrinks after a failed rollout also deletes good instances.
         let good = failed.and_then(|failed| failed.good.as_ref());
         if batch.order.action == BatchAction::Remove && good.is_some_and(is_good) {
-            return;
+            return has_answered;
         }
         let Some(number) = writer.reserve() else {
-            return;
+            return has_answered;
         };
         let fault = report.as_ref().ok().and_then(|report| report.fault());
         let fallback = (cause == EvidenceCause::Unhealthy).then_some(observation.note.as_str());
@@ -147,6 +169,7 @@ impl InstanceReplacement<'_, '_> {
             Ok(()) => self.log("its unit states and last log lines were stored"),
             Err(why) => self.log(&format!("its unit states and logs were not stored: {why}")),
         }
+        has_answered
     }
 
     /// Keeps the lines that have arrived if it is cancelled.

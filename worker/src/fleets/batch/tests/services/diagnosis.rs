@@ -9,6 +9,7 @@ use oast_proto::worker::v1::shell_to_worker::Message as Down;
 use prost::Message as _;
 
 use super::*;
+use crate::fleets::provider::local::tests::fake::UNBOOTABLE;
 use crate::runner::evidence::EvidenceWriter;
 use crate::runner::tails::TailWriter;
 
@@ -23,6 +24,7 @@ impl AppBench {
             self.metrics.counters(Metric::InstanceEvidence),
         ));
         self.bench.executor.run(&attempt, batch).await.unwrap();
+        attempt.log.sync();
         // The batch does not wait long for a slow disk.
         while self
             .bench
@@ -90,6 +92,30 @@ async fn a_failed_instance_leaves_its_units_and_last_lines_and_a_good_one_nothin
     assert_eq!(failed.lines.len(), 200);
     let last = &failed.lines[199].text;
     assert!(last.starts_with("299 ") && last.ends_with("[cut]") && last.len() < 1_100);
+    app.bench.farm.end().await;
+}
+
+#[tokio::test]
+async fn three_instances_that_do_not_come_up_leave_their_serial_log_and_a_crash_none() {
+    let app = AppBench::new().await;
+    let serial_lines = async |token: u64, batch: &AssignedBatch| {
+        assert!(app.evidence(token, batch).await.len() <= 1);
+        let attempts = app.bench.store.log_attempts("r-1", &format!("t-{token}-0"));
+        let log = app.bench.store.read_log(&attempts.unwrap()[0]).unwrap();
+        let records = log.read(0, 1 << 20).unwrap().records.into_iter();
+        let lines = records.map(|record| String::from_utf8(record.payload).unwrap());
+        Vec::from_iter(lines.filter(|line| line.contains("serial")))
+    };
+    assert_eq!(serial_lines(1, &app.deploy(2, 1, "CRASH")).await, [""; 0]);
+    let names = ["web-1", "web-2", "web-3", "web-4"];
+    let mut batch = app.bench.batch(&names, Some(UNBOOTABLE), Vec::new());
+    batch.fleet.sets[0].count = 5;
+    let lines = serial_lines(2, &batch).await;
+    assert_eq!(lines.len(), 3, "{lines:?}");
+    for line in lines {
+        let id = &line["web-".len()..][..1];
+        assert_eq!(line, format!("web-{id}: serial: console of {id}"));
+    }
     app.bench.farm.end().await;
 }
 

@@ -17,6 +17,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+/// A version that does not boot, for tests whose versions are numbers.
+pub const UNBOOTABLE: u32 = 666;
+
 /// What happened, in order, as `verb set/id#boot version`.
 pub type Journal = Arc<Mutex<Vec<String>>>;
 
@@ -63,7 +66,7 @@ impl Fake {
 impl InstanceRuntime for Fake {
     fn prepare(&self, spec: BootSpec) -> BoxFuture<'_, Result<Box<dyn PreparedBoot>, BootError>> {
         Box::pin(async move {
-            if spec.image.version == "unbootable" {
+            if spec.image.version == "unbootable" || spec.image.version == UNBOOTABLE.to_string() {
                 return Err(BootError::Refused("this image does not boot".to_owned()));
             }
             let count_down = |left: u32| left.checked_sub(1);
