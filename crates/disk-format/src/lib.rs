@@ -5,6 +5,7 @@
 
 pub mod acl;
 pub mod boot;
+pub mod busybox;
 pub mod bytes;
 pub mod command_line;
 pub mod gpt;

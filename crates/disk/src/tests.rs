@@ -460,6 +460,31 @@ const FAULTS: [&[Fault]; 3] = [
 ];
 
 #[test]
+fn an_initrd_whose_busybox_lacks_an_applet_prevents_provisioning() {
+    if !have_program("debugfs") {
+        return;
+    }
+    let f = Fixture::new();
+    f.base();
+    good(&f);
+    let (disk, layers) = (f.root.join("disk.raw"), [f.layer("base")]);
+    build_disk(&layers, &f.tools(), &options(), DiskPurpose::Image, &disk).unwrap();
+    // The script of earlier versions called findfs. The boot partition is the first.
+    let file = fs::File::options().read(true).write(true).open(&disk);
+    let (file, mut start) = (file.unwrap(), vec![0; 8 << 20]);
+    file.read_exact_at(&mut start, 0).unwrap();
+    let call = start.windows(11).position(|it| it == b"$bb hexdump");
+    file.write_all_at(b"$bb findfs ", call.unwrap() as u64)
+        .unwrap();
+    let disk = DiskReader::open(&disk).unwrap();
+    let report = lint_for_azure(&disk, UploadMethod::Exported, None);
+    let [finding] = &report.findings[..] else {
+        panic!("{report:#?}");
+    };
+    assert!(finding.reason.ends_with("lacks findfs") && finding.prevents_provisioning(false));
+}
+
+#[test]
 fn each_fault_of_an_image_is_found_with_its_place() {
     if !have_program("debugfs") {
         return;

@@ -1,6 +1,5 @@
 //! Lists the files of an initial RAM disk: concatenated cpio archives, the last usually compressed.
 
-use std::collections::BTreeSet;
 use std::io::Read;
 
 /// Unpacked, an initrd has some 50 to 200 MiB.
@@ -9,26 +8,27 @@ const UNPACKED_MAX: u64 = 1 << 30;
 const NESTED_MAX: u32 = 2;
 const HEADER_BYTES: usize = 110;
 
-/// The paths in an initrd. `Err` explains why they cannot be listed.
-pub fn list_paths(bytes: &[u8]) -> Result<BTreeSet<String>, String> {
-    let mut names = BTreeSet::new();
-    collect_paths(bytes, 0, &mut names)?;
-    Ok(names)
+/// Receives a path and its content.
+pub type FileVisitor<'v> = dyn FnMut(&str, &[u8]) + 'v;
+
+/// Shows every file of an initrd to `visit`. `Err` explains why they cannot be listed.
+pub fn visit_files(bytes: &[u8], visit: &mut FileVisitor<'_>) -> Result<(), String> {
+    visit_archives(bytes, 0, visit)
 }
 
-fn collect_paths(mut bytes: &[u8], depth: u32, names: &mut BTreeSet<String>) -> Result<(), String> {
+fn visit_archives(mut bytes: &[u8], depth: u32, visit: &mut FileVisitor<'_>) -> Result<(), String> {
     loop {
         let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
         bytes = &bytes[zeros..];
         match bytes {
             [] => return Ok(()),
             [b'0', b'7', b'0', b'7', b'0', b'1' | b'2', ..] => {
-                bytes = read_cpio_archive(bytes, names)?
+                bytes = read_cpio_archive(bytes, visit)?
             }
             _ if depth >= NESTED_MAX => {
                 return Err("it has too many layers of compression".to_owned());
             }
-            _ => return collect_paths(&decompress_archive(bytes)?, depth + 1, names),
+            _ => return visit_archives(&decompress_archive(bytes)?, depth + 1, visit),
         }
     }
 }
@@ -56,10 +56,7 @@ fn decompress_archive(bytes: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 /// Reads one archive and returns the remaining bytes.
-fn read_cpio_archive<'b>(
-    bytes: &'b [u8],
-    names: &mut BTreeSet<String>,
-) -> Result<&'b [u8], String> {
+fn read_cpio_archive<'b>(bytes: &'b [u8], visit: &mut FileVisitor<'_>) -> Result<&'b [u8], String> {
     let cut = || "it is truncated".to_owned();
     let mut at = 0_usize;
     loop {
@@ -78,17 +75,15 @@ fn read_cpio_archive<'b>(
         let text = String::from_utf8_lossy(text)
             .trim_end_matches('\0')
             .to_owned();
-        at = ((start + name).next_multiple_of(4) + size).next_multiple_of(4);
+        let content = (start + name).next_multiple_of(4);
+        at = (content + size).next_multiple_of(4);
         if text == "TRAILER!!!" {
             return Ok(bytes.get(at..).unwrap_or_default());
         }
         if at > bytes.len() {
             return Err(cut());
         }
-        names.insert(
-            text.trim_start_matches("./")
-                .trim_start_matches('/')
-                .to_owned(),
-        );
+        let path = text.trim_start_matches("./").trim_start_matches('/');
+        visit(path, &bytes[content..content + size]);
     }
 }

@@ -30,11 +30,12 @@ pub const SYSLOG: &str = "Syslog";
 /// The rule that an agent reports to Azure.
 const PROVISIONING: &str = "provisioning";
 /// The rules that a VM has to meet before its agent can report.
-const BOOT_RULES: [&str; 6] = [
+const BOOT_RULES: [&str; 7] = [
     "size-allowed",
     "partition-table",
     "gen2-boot",
     "kernel",
+    "initrd",
     "hyperv-drivers",
     "network-dhcp",
 ];

@@ -57,6 +57,7 @@ impl BootTools {
         let hash = |path: &'_ Utf8PathBuf| fs::read(path).map(|bytes| Digest::of(&bytes));
         files
             .map(|path| hash(path).map_err(|err| (path.as_path(), err)))
+            .chain([Ok(Digest::of(super::initrd::INIT.as_bytes()))])
             .collect()
     }
 }

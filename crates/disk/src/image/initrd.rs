@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 
+use oast_disk_format::busybox::missing_applets;
 use settings::ModuleSettings;
 pub use settings::{has_generated_initrd, initramfs_script};
 
@@ -32,7 +33,7 @@ const WANTED: &[&str] = &[
 /// The root cannot be mounted without this driver, so it must be built in or available as a module.
 const ESSENTIAL: &str = "ext4";
 
-const INIT: &str = include_str!("initrd/init.sh");
+pub(super) const INIT: &str = include_str!("initrd/init.sh");
 
 /// Why the initrd could not be built.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +45,8 @@ pub enum InitrdError {
          another kernel"
     )]
     NoRootDriver(String),
+    #[error("the distribution's busybox-static lacks {0}, which the initrd needs")]
+    NoApplets(String),
     #[error("cannot read the module {0}")]
     Module(String, #[source] io::Error),
 }
@@ -82,6 +85,10 @@ pub fn build(
         && !builtin.lines().any(|path| module_name(path) == ESSENTIAL)
     {
         return Err(InitrdError::NoRootDriver(modules.release.to_owned()));
+    }
+    let missing = missing_applets(INIT, busybox);
+    if !missing.is_empty() {
+        return Err(InitrdError::NoApplets(missing.join(", ")));
     }
 
     let mut archive = CpioWriter::default();
@@ -248,7 +255,14 @@ mod tests {
                 })))
             },
         };
-        let archive = build(b"", &modules, &settings).unwrap();
+        let busybox = crate::image::testing::FAKE_BUSYBOX;
+        let reduced = build(
+            busybox.replace("hexdump", "hd").as_bytes(),
+            &modules,
+            &settings,
+        );
+        assert!(matches!(reduced, Err(InitrdError::NoApplets(names)) if names == "hexdump"));
+        let archive = build(busybox.as_bytes(), &modules, &settings).unwrap();
         let order = "dm_mod.ko\ndm_crypt.ko max=2\nxfs.ko\nsd_mod.ko a=1 b=2\next4.ko\n";
         assert!(String::from_utf8_lossy(&archive).contains(order));
     }

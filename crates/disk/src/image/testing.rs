@@ -1,5 +1,8 @@
 //! Fixtures for tests that build disks, in this crate and in the worker.
 
+/// The list of applets that a busybox needs for the initrd.
+pub const FAKE_BUSYBOX: &str = "\0hexdump\0insmod\0ls\0mount\0reboot\0sh\0sleep\0switch_root\0";
+
 /// The smallest PE32+ header that has room for sections.
 #[must_use]
 pub fn fake_stub() -> Vec<u8> {

@@ -103,7 +103,7 @@ impl Fixture {
     pub fn tools(&self) -> BootTools {
         BootTools {
             loader: BootLoader::Unified(self.write("stub", fake_stub())),
-            busybox: self.write("busybox", b"#!/bin/false"),
+            busybox: self.write("busybox", testing::FAKE_BUSYBOX),
         }
     }
 }

@@ -5,7 +5,7 @@ mod rebakes;
 use oast_daemon::metrics::MetricsRegistry;
 use oast_daemon::testing::have_program;
 use oast_disk::image::BootLoader;
-use oast_disk::image::testing::fake_stub;
+use oast_disk::image::testing::{FAKE_BUSYBOX, fake_stub};
 use oast_disk::layer::{PackOptions, pack};
 use oast_disk_format::inspect::disk::DiskSource;
 
@@ -81,7 +81,7 @@ impl Bench {
             size: Some(136 << 20),
             boot: BootOrigin::Made(BootTools {
                 loader: BootLoader::Unified(self.write("stub", &fake_stub())),
-                busybox: self.write("busybox", b"#!/bin/false"),
+                busybox: self.write("busybox", FAKE_BUSYBOX.as_bytes()),
             }),
             settings: Default::default(),
             hostname: "web".to_owned(),
@@ -120,7 +120,7 @@ fn a_disk_depends_only_on_its_layers_and_not_on_the_cache() {
     let mut busybox = plain.clone();
     busybox.boot = BootOrigin::Made(BootTools {
         loader: BootLoader::Unified(bench.write("stub", &fake_stub())),
-        busybox: bench.write("other-busybox", b"#!/bin/true"),
+        busybox: bench.write("other-busybox", format!("{FAKE_BUSYBOX}true").as_bytes()),
     });
     let chains = [
         ("as it is", plain.clone()),

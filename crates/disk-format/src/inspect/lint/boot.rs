@@ -185,6 +185,17 @@ fn check_drivers(
 ) {
     let place = format!("kernel {}", kernel.release);
     boot.command_line = kernel.command_line.clone().unwrap_or_default();
+    if !kernel.missing_applets.is_empty() {
+        findings.push(LintFinding::error(
+            "initrd",
+            &place,
+            format!(
+                "its initrd cannot mount the root, because its busybox lacks {}",
+                kernel.missing_applets.join(", ")
+            ),
+            "bake the image again with this version of Oast",
+        ));
+    }
     boot.scsi = true;
     for (name, what) in EARLY {
         let wrong = match kernel.driver(name) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::busybox;
 use crate::inspect::disk::DiskReader;
 use crate::inspect::ext4::{Ext4ReadError, InodeKind};
 use crate::inspect::initrd;
@@ -33,6 +34,8 @@ pub struct InstalledKernel {
     later: BTreeSet<String>,
     /// Why its RAM disk could not be read.
     pub blind: Option<String>,
+    /// The applets that the script of Oast's initrd calls, and its busybox lacks.
+    pub missing_applets: Vec<String>,
 }
 
 /// `kernel/drivers/hv/hv-vmbus.ko.xz` -> `hv_vmbus`.
@@ -96,11 +99,17 @@ impl InstalledKernel {
     }
 
     fn take_ram_disk(&mut self, bytes: &[u8]) {
-        match initrd::list_paths(bytes) {
-            Ok(names) => self
-                .early
-                .extend(names.iter().filter_map(|path| module_name(path))),
-            Err(why) => self.blind = Some(why),
+        let (mut script, mut program) = (String::new(), Vec::new());
+        let listed = initrd::visit_files(bytes, &mut |path, content| match path {
+            "init" => script = String::from_utf8_lossy(content).into_owned(),
+            "bin/busybox" => program = content.to_vec(),
+            _ => self.early.extend(module_name(path)),
+        });
+        if let Err(why) = listed {
+            self.blind = Some(why);
+        } else if script.starts_with(busybox::SCRIPT_START) && script.contains("$bb ") {
+            let missing = busybox::missing_applets(&script, &program);
+            self.missing_applets = missing.into_iter().map(str::to_owned).collect();
         }
     }
 

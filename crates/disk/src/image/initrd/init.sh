@@ -34,11 +34,24 @@ for word in $arguments; do
     esac
 done
 
+# Prints the first device whose ext4 superblock has the text $3 in the 16 bytes at offset $1, read with the
+# format $2. Not every busybox has findfs.
+find_superblock() {
+    while read -r _ _ _ name; do
+        [ -b "/dev/$name" ] || continue
+        found=$($bb hexdump -v -s "$1" -n 16 -e "16/1 \"$2\"" "/dev/$name" 2>/dev/null)
+        [ "$found" = "$3" ] && echo "/dev/$name" && return
+    done </proc/partitions
+}
+
 # Prints the block device that $root names, if it is there yet.
 find_root() {
+    value=${root#*=}
     case $root in
     /dev/*) [ -b "$root" ] && echo "$root" ;;
-    LABEL=* | UUID=*) $bb findfs "$root" 2>/dev/null ;;
+    UUID=*[A-F]*) find_superblock 1128 %02X "${value//-/}" ;;
+    UUID=?*) find_superblock 1128 %02x "${value//-/}" ;;
+    LABEL=?*) find_superblock 1144 %c "$value" ;;
     esac
 }
 
