@@ -20,7 +20,7 @@ use oast_daemon::clock::SharedClock;
 use oast_daemon::task::TaskRegistry;
 use oast_model::names::TeamName;
 use oast_model::pipeline::policy::inject_policy_steps;
-use oast_model::pipeline::{Pipeline, cloud_base, expand_app, host_keys};
+use oast_model::pipeline::{Pipeline, azure_profile, cloud_base, expand_app, host_keys};
 use oast_model::resource::RemoteAccess;
 use oast_model::task::{CommitSummary, RolloutConcern, RunOrigin, SourceOutput};
 use std::collections::BTreeMap;
@@ -367,15 +367,21 @@ impl SourceExecutor {
         Ok(pipeline)
     }
 
-    /// Adds the packages that Azure needs, and the step that removes SSH host keys.
+    /// Adds the packages and files that Azure needs, and the step that removes SSH host keys.
     fn prepare_for_boot(&self, attempt: &TaskAttempt, pipeline: &mut Pipeline) {
         // A source task is strict from cluster version 4, from which a pipeline can opt out.
         let is_for_azure =
             attempt.is_strict && cloud_base::publishes_to_azure(pipeline, self.has_gallery);
-        let added = match is_for_azure {
-            true => cloud_base::add_agents(pipeline),
-            false => Vec::new(),
-        };
+        let mut added = Vec::new();
+        if is_for_azure {
+            let has_own_agent = pipeline.publish.azure.agent.is_some();
+            added = cloud_base::add_agents(pipeline);
+            added.extend(azure_profile::add_packages(
+                &mut pipeline.bake,
+                has_own_agent,
+            ));
+            azure_profile::add_step(&mut pipeline.bake);
+        }
         if !added.is_empty() {
             let text = format!(
                 "the image is published to Azure, so Oast adds {} to its base; set \

@@ -6,6 +6,7 @@ use oast_azure::{ArmName, AzureError, GroupScope};
 use oast_model::azure::{AzureBakeOptions, VmOptions};
 use oast_model::names::scoped::external_name;
 use oast_model::pipeline::{Arch, OsFamily};
+use oast_worker::publish::lint::NO_NVME_TAG;
 use serde_json::{Value, json};
 
 /// The gallery image definition that holds a copy.
@@ -30,8 +31,15 @@ pub(crate) fn azure_architecture(arch: Arch) -> &'static str {
     }
 }
 
-/// The traits of a disk from the `disk` engine. It boots with UEFI, and the initramfs of Debian
-/// and Ubuntu has the NVMe driver (`MODULES=most`).
+/// The disk controllers of a disk from the `disk` engine, as the lint has tagged it.
+pub(crate) fn uploaded_disk_controllers(options: &AzureBakeOptions) -> &'static str {
+    match options.vm.tags.contains_key(NO_NVME_TAG) {
+        true => "SCSI",
+        false => "SCSI, NVMe",
+    }
+}
+
+/// The traits of a disk from the `disk` engine, which boots with UEFI.
 pub(crate) fn uploaded_disk_traits(arch: Arch, options: &AzureBakeOptions) -> ImageTraits {
     // An uploaded disk cannot have a security type, so its definition cannot require one.
     let security = match options.vm.trusted_launch() {
@@ -42,7 +50,7 @@ pub(crate) fn uploaded_disk_traits(arch: Arch, options: &AzureBakeOptions) -> Im
         os: Some(OsFamily::Linux),
         generation: Some("V2".to_owned()),
         architecture: Some(azure_architecture(arch).to_owned()),
-        controllers: Some("SCSI, NVMe".to_owned()),
+        controllers: Some(uploaded_disk_controllers(options).to_owned()),
         security: Some(security.to_owned()),
         plan: options.plan.clone(),
         size_gb: None,

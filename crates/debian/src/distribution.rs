@@ -187,6 +187,23 @@ static DISTRIBUTIONS: &[DistributionRelease] = &[
         kernels: UBUNTU_KERNELS,
         merged: MERGED,
     },
+    DistributionRelease {
+        name: "ubuntu-26.04",
+        family: DistributionFamily::Ubuntu,
+        suite: "resolute",
+        overlays: &["resolute-updates", "resolute-security"],
+        components: &["main", "universe"],
+        image_sources: &[ImageSource {
+            uri: "http://archive.ubuntu.com/ubuntu",
+            suites: &["resolute", "resolute-updates", "resolute-security"],
+            components: &["main", "universe"],
+            signed_by: UBUNTU_KEYRING,
+        }],
+        packages: SYSTEM_PACKAGES,
+        preferred: &["usr-is-merged"],
+        kernels: UBUNTU_KERNELS,
+        merged: MERGED,
+    },
 ];
 
 impl DistributionRelease {

@@ -174,7 +174,9 @@ impl<'a> BootstrapJob<'a> {
             false => &["apt"],
         };
         let mut packages: Vec<String> = system.iter().map(|name| (*name).to_owned()).collect();
-        if self.request.kernel {
+        // Ubuntu's kernel for Azure takes the place of its general one.
+        let is_azures = |name: &String| name == "linux-image-azure";
+        if self.request.kernel && !self.request.packages.iter().any(is_azures) {
             let kernel = self
                 .distribution
                 .kernel(&self.request.architecture)

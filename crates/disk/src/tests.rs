@@ -1,5 +1,6 @@
 mod agents;
 mod compared;
+mod platform;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,8 +14,8 @@ use oast_disk_format::inspect::disk::{DiskOpenError, DiskReader};
 use oast_disk_format::inspect::ext4::{Ext4Reader, InodeKind};
 use oast_disk_format::inspect::lint::{LintReport, LintSeverity, UploadMethod, lint_for_azure};
 
-use crate::image::tests::{Fixture, options};
-use crate::image::{DiskPurpose, build_disk, make_fixed_vhd};
+use crate::image::tests::Fixture;
+use crate::image::{DiskOptions, DiskPurpose, build_disk, make_fixed_vhd};
 
 fn folder() -> (tempfile::TempDir, Utf8PathBuf) {
     let folder = tempfile::tempdir().unwrap();
@@ -270,6 +271,7 @@ fn good(f: &Fixture) {
         ("cloud-init", "cloud-init"),
         ("systemd-networkd", "multi-user"),
         ("systemd-repart", "sysinit"),
+        ("chrony", "multi-user"),
     ] {
         f.write(&format!("{units}/{unit}.service"), "[Service]\n");
         f.write(&format!("{units}/{target}.target.wants/{unit}.service"), "");
@@ -289,6 +291,17 @@ fn good(f: &Fixture) {
         &format!("{network}/80-container-host0.network"),
         "[Match]\nKind=veth\n[Network]\nDHCP=yes\n",
     );
+    f.write(
+        &format!("{network}/01-functions.network"),
+        "[Match]\nDriver=mana mlx5_core\n[Link]\nUnmanaged=yes\n",
+    );
+}
+
+/// With the kernel's argument that Azure recommends.
+fn options() -> DiskOptions {
+    let mut options = crate::image::tests::options();
+    options.kernel_args += " nvme_core.io_timeout=240";
+    options
 }
 
 fn rules(report: &LintReport, severity: LintSeverity) -> Vec<(&'static str, String)> {
@@ -361,7 +374,12 @@ type Fault = (
 const AZURE_INIT: &str = "etc/systemd/system/azure-init.service";
 
 /// Faults that are one image together, since disks take their time.
-const FAULTS: [&[Fault]; 3] = [
+const FAULTS: [&[Fault]; 4] = [
+    &[(
+        "usr/lib/modules/6.1.0-10/modules.builtin",
+        "kernel/fs/ext4/ext4.ko\nkernel/hv_vmbus.ko\nkernel/hv_storvsc.ko\nkernel/nvme.ko\n",
+        Some(("nvme", "kernel 6.1.0-10")),
+    )],
     &[
         (
             "etc/fstab",
@@ -470,7 +488,7 @@ fn an_initrd_whose_busybox_lacks_an_applet_prevents_provisioning() {
     let (disk, layers) = (f.root.join("disk.raw"), [f.layer("base")]);
     build_disk(&layers, &f.tools(), &options(), DiskPurpose::Image, &disk).unwrap();
     // The script of earlier versions called findfs. The boot partition is the first.
-    let file = fs::File::options().read(true).write(true).open(&disk);
+    let file = File::options().read(true).write(true).open(&disk);
     let (file, mut start) = (file.unwrap(), vec![0; 8 << 20]);
     file.read_exact_at(&mut start, 0).unwrap();
     let call = start.windows(11).position(|it| it == b"$bb hexdump");

@@ -15,6 +15,7 @@
 
 mod app;
 mod azure;
+pub mod azure_profile;
 mod bake;
 mod base;
 mod base_file;

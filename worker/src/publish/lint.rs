@@ -18,8 +18,10 @@ use crate::runner::{AttemptError, TaskAttempt};
 
 /// The tag of a copy in which waagent does not run. Fleets with extensions refuse such a copy.
 pub const NO_VM_AGENT_TAG: &str = "oast-no-vm-agent";
+/// The tag of a copy that is not known to boot from an NVMe disk. Its definition claims only SCSI.
+pub const NO_NVME_TAG: &str = "oast-no-nvme";
 
-/// Lints the disk of a local bake, and tags the copy if it cannot run extensions.
+/// Lints the disk of a local bake, and tags the copy with what it lacks.
 ///
 /// # Errors
 /// The image cannot be provisioned, lacks what its tests or fleets need, or cannot be read.
@@ -40,9 +42,14 @@ pub async fn check_copy(
     let report = tasks.blocking("lint", linting).await??;
     enforce_findings(attempt, 0, &report.findings, has_own_agent)?;
     check_needs(attempt, &report, &copy.azure.needs)?;
-    if report.lacks(lint::EXTENSIONS).is_some() {
-        let tags = &mut copy.azure.bake.vm.tags;
-        tags.insert(NO_VM_AGENT_TAG.to_owned(), "true".to_owned());
+    for (is_lacking, tag) in [
+        (report.lacks(lint::EXTENSIONS).is_some(), NO_VM_AGENT_TAG),
+        (!report.boots_from_nvme(), NO_NVME_TAG),
+    ] {
+        if is_lacking {
+            let tags = &mut copy.azure.bake.vm.tags;
+            tags.insert(tag.to_owned(), "true".to_owned());
+        }
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use oast_worker::runner::AttemptError;
 use serde_json::{Value, json};
 
 use super::{DISK_TIME, PublishJob, SHORT, reason_of};
+use crate::definition::uploaded_disk_controllers;
 use crate::refusal::attempt_error;
 use crate::source::StoredDisk;
 
@@ -118,7 +119,7 @@ impl PublishJob<'_> {
                 "hyperVGeneration": "V2",
                 "supportedCapabilities": {
                     "architecture": self.architecture(),
-                    "diskControllerTypes": "SCSI, NVMe",
+                    "diskControllerTypes": uploaded_disk_controllers(&self.copy.azure.bake),
                 },
                 "creationData": {"createOption": "Upload", "uploadSizeBytes": size},
             },

@@ -88,6 +88,23 @@ async fn the_lint_refuses_what_would_time_out_on_azure() {
 }
 
 #[tokio::test]
+async fn a_definition_claims_nvme_only_if_the_lint_has_found_its_drivers() {
+    let stage = Stage::new();
+    let site = TestSite::new(&stage, json!({})).await;
+    let mut copy = copy_of(&stage, &SampleDisk::provisioning(), Some(AGENT));
+    assert_eq!(lint(&site, 1, true, &mut copy).await, "");
+    let (copies, attempt) = (&site.worker.copies, site.farm.attempt(2));
+    let published = copies.publish(&attempt, &stage.store, &copy).await;
+    published.expect("published");
+    let definition = site.body("/images/shop.westeurope").await;
+    let is_definition = definition["properties"]["osState"] == "Generalized";
+    assert!(
+        is_definition && !definition.to_string().contains("NVMe"),
+        "{definition}"
+    );
+}
+
+#[tokio::test]
 async fn extensions_without_waagent_are_refused_before_the_upload_and_before_a_batch() {
     let stage = Stage::new();
     let site = TestSite::new(&stage, json!({})).await;

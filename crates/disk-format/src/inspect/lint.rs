@@ -14,6 +14,7 @@ mod boot;
 mod identity;
 mod kernel;
 mod media;
+mod platform;
 mod provision;
 mod storage;
 mod units;
@@ -153,6 +154,12 @@ impl LintReport {
         let mut features = self.guest_features.iter();
         let lacking = features.find(|fit| fit.name == feature && !fit.fits);
         lacking.map(|fit| fit.why.as_str())
+    }
+
+    /// Whether its kernel is known to find its root on an NVMe disk.
+    pub fn boots_from_nvme(&self) -> bool {
+        let mut controllers = self.controllers.iter();
+        controllers.any(|fit| fit.name == "NVMe" && fit.fits)
     }
 
     /// Whether there is an error.

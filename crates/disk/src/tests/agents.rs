@@ -13,7 +13,7 @@ use oast_disk_format::inspect::lint::{
 use super::folder;
 
 /// A path and its content. `->` starts the target of a link, and `-` alone removes the file.
-type Change = (&'static str, &'static str);
+pub(super) type Change = (&'static str, &'static str);
 
 const MASK: &str = "->/dev/null";
 const CONF: &str = "etc/waagent.conf";
@@ -53,7 +53,7 @@ const DEBIAN: [Change; 14] = [
     ("etc/machine-id", ""),
 ];
 
-fn lint(changes: &[Change], own_agent: Option<&str>) -> LintReport {
+pub(super) fn lint(changes: &[Change], own_agent: Option<&str>) -> LintReport {
     let (_folder, root) = folder();
     for (path, content) in DEBIAN.iter().chain(changes) {
         let path = root.join("tree").join(path);

@@ -18,7 +18,13 @@ const PRIORITIES: [&str; 3] = ["required", "important", "standard"];
 /// The packages of Azure's VM agent.
 const VM_AGENTS: [&str; 2] = ["waagent", "walinuxagent"];
 /// The services that a base gets together with that agent.
-const WITH_VM_AGENT: [&str; 2] = ["openssh-server", "rsyslog"];
+const WITH_VM_AGENT: [&str; 5] = [
+    "azure-vm-utils",
+    "chrony",
+    "hyperv-daemons",
+    "openssh-server",
+    "rsyslog",
+];
 
 /// Those of `units` that belong to packages beyond the base system.
 pub fn application_units(tree: &ImageTree, units: impl IntoIterator<Item = String>) -> Vec<String> {

@@ -241,6 +241,8 @@ fn azures_agents_and_the_services_that_come_with_them_are_not_run() {
     for (package, unit) in [
         ("waagent", "walinuxagent.service"),
         ("rsyslog", "rsyslog.service"),
+        ("chrony", "chrony.service"),
+        ("hyperv-daemons", "hv-kvp-daemon.service"),
     ] {
         let path = format!("lib/systemd/system/{unit}");
         tree.write("base", &path, "[Service]\nType=notify\nExecStart=/bin/x\n");

@@ -10,11 +10,12 @@ use crate::format::*;
 use crate::names::{ChannelName, ImageName};
 
 /// The supported releases, as distribution, release and suite.
-pub const RELEASES: [(BaseDistribution, &str, &str); 4] = [
+pub const RELEASES: [(BaseDistribution, &str, &str); 5] = [
     (BaseDistribution::Debian, "12", "bookworm"),
     (BaseDistribution::Debian, "13", "trixie"),
     (BaseDistribution::Ubuntu, "22.04", "jammy"),
     (BaseDistribution::Ubuntu, "24.04", "noble"),
+    (BaseDistribution::Ubuntu, "26.04", "resolute"),
 ];
 
 /// The name of the empty base.

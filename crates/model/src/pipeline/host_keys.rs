@@ -10,7 +10,7 @@ const SCRIPT: &str = include_str!("host_keys.sh");
 /// The package whose installation generates the keys, and those that depend on it.
 const SERVERS: [&str; 3] = ["openssh-server", "ssh", "walinuxagent"];
 /// As a policy's step, it runs as root whatever the pipeline's `user` and `env` say.
-const POLICY: &str = "oast";
+pub(super) const POLICY: &str = "oast";
 
 /// Adds the step to a local bake that names an SSH server. A distribution base for Azure always gets
 /// it, because a script or a playbook may install one. So does a bake that boots another image or a

@@ -183,7 +183,7 @@ fn find_base_image(name: &str) -> anyhow::Result<BaseImage> {
         });
     let base_image = bases.find(|base| base.to_string() == name);
     base_image.with_context(|| {
-        format!("unknown base `{name}`: use debian-12, debian-13, ubuntu-22.04 or ubuntu-24.04")
+        format!("unknown base `{name}`: use debian-12, debian-13, ubuntu-22.04, ubuntu-24.04 or ubuntu-26.04")
     })
 }
 

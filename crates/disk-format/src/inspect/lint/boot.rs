@@ -249,8 +249,33 @@ fn check_drivers(
             missing.join(" and ")
         ));
     }
+    check_nvme(kernel, boot, &place, findings);
     boot.guest = kernel.has("sev_guest") || kernel.has("tdx_guest");
     check_serial_console(kernel, &place, findings);
+}
+
+fn check_nvme(
+    kernel: &InstalledKernel,
+    boot: &DetectedBoot,
+    place: &str,
+    findings: &mut Vec<LintFinding>,
+) {
+    let lacks_timeout = |line: &String| !line.replace('-', "_").contains("nvme_core.io_timeout=");
+    let (reason, fix) = match &boot.nvme {
+        // `hyperv-drivers` has reported these two.
+        _ if !boot.scsi || kernel.blind.is_some() => return,
+        Err(why) => (
+            format!("it finds no disk on sizes that have only NVMe, such as v6: {why}"),
+            "install linux-image-cloud-amd64 or linux-image-azure",
+        ),
+        Ok(()) if kernel.command_line.as_ref().is_some_and(lacks_timeout) => (
+            "it gives up on an NVMe request after 30 seconds, sooner than Azure may answer"
+                .to_owned(),
+            "add nvme_core.io_timeout=240 to its command line",
+        ),
+        Ok(()) => return,
+    };
+    findings.push(LintFinding::warning("nvme", place, reason, fix));
 }
 
 fn check_serial_console(kernel: &InstalledKernel, place: &str, findings: &mut Vec<LintFinding>) {

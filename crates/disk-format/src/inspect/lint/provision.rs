@@ -4,16 +4,12 @@
 //! as missing.
 
 use super::agents::{InstalledAgents, WAAGENT_CONF};
+use super::platform::{NETWORKD, asks_for_address, check_platform, excludes_machines};
 use super::units::{InstalledUnits, StartObstacle, StartVerdict, obstacle_verdict};
 use super::{EXTENSIONS, FeatureFit, LintFinding, PROVISIONING, SYSLOG};
 use crate::inspect::disk::DiskReader;
 use crate::inspect::ext4::Ext4ReadError;
 
-const NETWORKD: [&str; 3] = [
-    "etc/systemd/network",
-    "usr/lib/systemd/network",
-    "usr/local/lib/systemd/network",
-];
 const IFUPDOWN: &str = "etc/network/interfaces.d";
 const MONITOR_AGENT: &str = "/opt/microsoft/azuremonitoragent";
 
@@ -81,9 +77,10 @@ pub fn check_provisioning(
             "network-dhcp",
             "/etc",
             "no enabled service requests a DHCP address (systemd-networkd, ifupdown, netplan, NetworkManager, cloud-init)",
-            "enable systemd-networkd, and write /etc/systemd/network/80-dhcp.network with [Match] Type=ether and [Network] DHCP=yes",
+            "enable systemd-networkd, and write /etc/systemd/network/80-dhcp.network with [Match] Driver=hv_netvsc virtio_net and [Network] DHCP=yes",
         ));
     }
+    findings.extend(check_platform(disk, &units)?);
     let syslog = match units.starts("syslog-ng.service")? {
         true => None,
         false => units.start_obstacle("rsyslog.service")?,
@@ -128,12 +125,6 @@ fn known_agents_obstacle(agents: &InstalledAgents<'_>, units: &InstalledUnits<'_
     }
 }
 
-/// Whether a match selects virtual devices. `Kind=!*` selects the others.
-fn matches_virtual_device(line: &str) -> bool {
-    line.strip_prefix("Kind=")
-        .is_some_and(|kind| !kind.starts_with('!'))
-}
-
 /// Whether a network manager starts and asks for an address.
 fn uses_dhcp(disk: &DiskReader, units: &InstalledUnits<'_>) -> Result<bool, Ext4ReadError> {
     if units.starts("NetworkManager.service")? || units.starts("dhcpcd.service")? {
@@ -149,16 +140,8 @@ fn uses_dhcp(disk: &DiskReader, units: &InstalledUnits<'_>) -> Result<bool, Ext4
             true => disk.text(&path)?.unwrap_or_default(),
             false => continue,
         };
-        let asks = text.lines().any(|line| {
-            matches!(
-                line.trim(),
-                "DHCP=yes" | "DHCP=ipv4" | "DHCP=true" | "DHCP=both"
-            )
-        });
-        let other = text.lines().any(|line| {
-            matches_virtual_device(line.trim()) || line.trim() == "Virtualization=container"
-        });
-        if asks && !other {
+        let lines = || text.lines().map(str::trim);
+        if lines().any(asks_for_address) && !lines().any(excludes_machines) {
             return Ok(true);
         }
     }
