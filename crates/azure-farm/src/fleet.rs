@@ -45,6 +45,7 @@ mod inventory;
 mod log_agent;
 mod machine;
 mod options;
+mod os_disk;
 mod proof;
 mod quota;
 mod record;
@@ -56,7 +57,7 @@ mod user_data;
 mod vm_model;
 
 use crate::gallery::copy_id;
-use crate::owner::{self, FarmOwner};
+use crate::owner::{self, FarmOwner, OS_DISK};
 use crate::preflight::PreflightChecks;
 use crate::refusal::{BUSY, provider_error};
 use crate::settings::{AzureSettings, SettingsError};
@@ -400,6 +401,9 @@ impl DesiredSet {
         merge_tags(&mut tags, &self.tags);
         merge_tags(&mut tags, &self.options.vm.tags);
         self.record.write(&mut tags, ended_instances);
+        if observed_set.is_none() {
+            tags.insert(OS_DISK.to_owned(), os_disk::DEFAULT_GIB.to_string());
+        }
         owner::make_room(&mut tags);
         tags
     }

@@ -51,9 +51,12 @@ impl FarmOwner {
     }
 }
 
+/// The tag with the default size of a scale set's OS disks in GiB. Sets of earlier versions lack it.
+pub(crate) const OS_DISK: &str = "oast-os-disk";
+
 /// Drops the optional tags from a scale set that needs all of its tags for something else.
 pub(crate) fn make_room(tags: &mut BTreeMap<String, String>) {
-    for optional in [EXECUTION_TAG, OWNER_TAG, FARM] {
+    for optional in [EXECUTION_TAG, OS_DISK, OWNER_TAG, FARM] {
         if tags.len() > RESOURCE_TAGS_MAX {
             tags.remove(optional);
         }

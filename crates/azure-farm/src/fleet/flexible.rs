@@ -34,6 +34,7 @@ use super::{
     explain_missing_image, instance_not_found,
 };
 use crate::definition;
+use crate::owner::OS_DISK;
 use crate::refusal::provider_error;
 
 /// The back end for a Flexible set, or for a set that does not exist.
@@ -264,9 +265,10 @@ impl FlexibleSet<'_> {
                 .insert(REQUIRED_TAG.to_owned(), options_digest(&set_options.fleet));
         }
         let mut vm = definition::instance_options(&traits, &set_options.fleet.vm);
-        if set_options.fleet.logs.is_some() {
-            self.0.make_room_for_logs(&image, &mut vm).await?;
-        }
+        let (recorded, has_log_agent) = (set.tags.get(OS_DISK), set_options.fleet.logs.is_some());
+        self.0
+            .size_os_disk(&image, recorded, has_log_agent, &mut vm)
+            .await?;
         if let Some(line) = line_for(plan.target) {
             let own = vm.user_data.take();
             let token = plan

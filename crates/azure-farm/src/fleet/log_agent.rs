@@ -13,11 +13,8 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use oast_azure::compute::traits;
 use oast_azure::{ErrorClass, monitor};
 use oast_daemon::telemetry::error_chain;
-use oast_model::azure::VmOptions;
-use oast_model::azure::rules::LOG_AGENT_DISK_MIN;
 use oast_model::fleet::{InstanceLogs, LogAgentState};
 use oast_model::pipeline::OsFamily;
 use oast_worker::fleets::provider::{ErrorKind, ProviderError};
@@ -39,8 +36,6 @@ const POLL: Duration = Duration::from_secs(45);
 const RETRY: Duration = Duration::from_secs(10 * 60);
 /// The time after which a set's association is written again, and an unused entry is forgotten.
 const REFRESH: Duration = Duration::from_secs(6 * 60 * 60);
-/// The OS disk for an image that is too small for the agent, whose cache can take 10 GB.
-const ENLARGED_GIB: u32 = 16;
 
 /// What this worker has done for each VM and Uniform set, by resource ID.
 #[derive(Debug, Default)]
@@ -150,27 +145,6 @@ impl ProviderInner {
             ))),
             None => Ok(()),
         }
-    }
-
-    /// Enlarges the OS disk if the image is too small for the agent and the fleet sets no size.
-    pub(super) async fn make_room_for_logs(
-        &self,
-        image: &str,
-        vm: &mut VmOptions,
-    ) -> ProviderResult<()> {
-        if vm.os_disk.disk_size_gb.is_some() {
-            return Ok(());
-        }
-        let body = self.preflight.image(traits::get(image)).await;
-        let body =
-            body.map_err(|problem| provider_error("read the size of the image", &problem))?;
-        let storage = &body["properties"]["storageProfile"];
-        let of_version = storage["osDiskImage"]["sizeInGB"].as_u64();
-        let size = of_version.or_else(|| storage["osDisk"]["diskSizeGB"].as_u64());
-        if size.is_some_and(|size| size < u64::from(LOG_AGENT_DISK_MIN)) {
-            vm.os_disk.disk_size_gb = Some(ENLARGED_GIB);
-        }
-        Ok(())
     }
 
     /// Gives a Uniform set its association, or removes it if the fleet has dropped the key.

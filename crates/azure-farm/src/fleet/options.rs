@@ -139,6 +139,9 @@ impl ProviderInner {
         if let Some(conflict) = uniform.and_then(|set| set.model.image_conflict(&expected)) {
             return Err(desired_set.permanent_error(conflict));
         }
+        if let Some(set) = uniform {
+            self.check_model_disk(desired_set, set, version).await?;
+        }
         if !is_unset(&vm.os_disk)
             && let Ok(call) = traits::get(version)
         {

@@ -35,6 +35,7 @@ use super::{
     DesiredSet, ProviderInner, ProviderResult, describe_action, explain_missing_image, host_name,
     instance_not_found, proof,
 };
+use crate::owner::OS_DISK;
 use crate::refusal::{BUSY, provider_error};
 use crate::{definition, owner};
 pub(super) use adopt::assign_adopted_slots;
@@ -165,10 +166,16 @@ pub(super) async fn put_scale_set(
     };
     if let (Some(_), Some(identity)) = (&fleet.logs, &machines.identity) {
         fleet.extensions.push(extensions::log_agent(os, identity));
-        inner
-            .make_room_for_logs(&model.image, &mut fleet.vm)
-            .await?;
     }
+    let has_log_agent = fleet.logs.is_some() && machines.identity.is_some();
+    inner
+        .size_os_disk(
+            &model.image,
+            tags.get(OS_DISK),
+            has_log_agent,
+            &mut fleet.vm,
+        )
+        .await?;
     // The model keeps its image, and so the line that belongs to it.
     if let Some(line) = observed_set
         .as_ref()

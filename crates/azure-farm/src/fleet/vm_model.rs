@@ -28,6 +28,7 @@ pub(super) struct VmModel {
     /// The first network interface of a set's model; null if there is none.
     pub(super) interface: Value,
     pub(super) host_name_prefix: Option<String>,
+    pub(super) os_disk_gb: Option<u64>,
     os_disk_type: Option<String>,
     placement: Option<String>,
     /// By LUN.
@@ -64,6 +65,7 @@ impl VmModel {
             plan: serde_json::from_value(body["plan"].clone()).ok(),
             interface: profile["networkProfile"]["networkInterfaceConfigurations"][0].clone(),
             host_name_prefix: string_at(profile, "/osProfile/computerNamePrefix"),
+            os_disk_gb: storage["osDisk"]["diskSizeGB"].as_u64(),
             os_disk_type: disk_type(&storage["osDisk"]),
             placement: string_at(storage, "/osDisk/diffDiskSettings/placement"),
             data_disk_types: data_disks

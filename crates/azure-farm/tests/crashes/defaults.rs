@@ -13,7 +13,7 @@ use crate::version;
 const SIZE: &str = "Standard_D4s_v3";
 
 /// The properties with which a set's VMs are made, and their zones.
-async fn vm_model(site: &TestSite<'_>, mode: OrchestrationMode) -> (Value, Value) {
+pub async fn vm_model(site: &TestSite<'_>, mode: OrchestrationMode) -> (Value, Value) {
     let (part, pointer) = match mode {
         Flexible => ("virtualMachines/shop", "/properties"),
         Uniform => ("ScaleSets/shop", "/properties/virtualMachineProfile"),

@@ -37,6 +37,7 @@ mod fast_copies;
 mod gates;
 mod log_agent;
 mod options;
+mod os_disks;
 mod other_farms;
 mod preflight;
 mod provisioning;

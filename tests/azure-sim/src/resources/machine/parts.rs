@@ -252,7 +252,13 @@ fn os_disk(world: &mut World, machine: &Resource, body: &mut Value) {
         || format!("{}_OsDisk_1_{}", machine.name, part_name(world)),
         str::to_owned,
     );
-    let gib = json::number(body, &format!("{OS}.diskSizeGB")).unwrap_or(30);
+    let of_image = || {
+        let image = json::text(body, "properties.storageProfile.imageReference.id")?;
+        let version = crate::resources::show(world, world.store.by_id(image)?, "");
+        json::number(&version, "properties.storageProfile.osDiskImage.sizeInGB")
+    };
+    let gib = json::number(body, &format!("{OS}.diskSizeGB"));
+    let gib = gib.or_else(of_image).unwrap_or(30);
     let id = new_disk(world, machine, &name, gib, "FromImage");
     json::set(body, &format!("{OS}.name"), name);
     json::set(body, &format!("{OS}.managedDisk.id"), id);
