@@ -30,7 +30,7 @@ mod failed_units;
 mod units;
 
 pub use app::start_app;
-pub use failed_units::require_no_failed_units;
+pub use failed_units::{AllowedFailures, require_no_failed_units};
 
 /// Minimum delay between tries of one check.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -125,9 +125,16 @@ impl runner::TaskExecutor for TaskDispatcher {
                 image,
                 images,
                 is_rescan,
+                is_for_azure,
             } => match is_rescan {
                 true => self.tester.rescan(attempt, &tests, &image, &images).await,
-                false => self.tester.run(attempt, &tests, &image, &images).await,
+                false => {
+                    let tester = ImageTester {
+                        is_for_azure,
+                        ..self.tester.clone()
+                    };
+                    tester.run(attempt, &tests, &image, &images).await
+                }
             },
             WorkOrder::Publish {
                 image,

@@ -446,6 +446,7 @@ async fn run_worker(
         machines,
         bake_context: bake_context.clone(),
         tester: ImageTester {
+            is_for_azure: false,
             engine,
             bake_context,
             store: store.clone(),

@@ -69,6 +69,8 @@ pub struct ImageTester {
     pub clock: SharedClock,
     /// For blocking work.
     pub tasks: TaskRegistry,
+    /// Whether the image under test goes to Azure.
+    pub is_for_azure: bool,
 }
 
 /// A local disk, and the guard that keeps it in place.
@@ -261,6 +263,11 @@ impl ImageTester {
                 let checking = async {
                     let line = vm::wait_until_up(&*self.clock, &machine, test).await?;
                     attempt.log.engine(number, line);
+                    if self.is_for_azure {
+                        let left = (began + test.timeout.duration())
+                            .saturating_sub(self.clock.monotonic());
+                        vm::wait_for_network(&*self.clock, &machine, left).await?;
+                    }
                     self.run_checks(attempt, number, test, &machine, began)
                         .await
                 };
@@ -297,7 +304,9 @@ impl ImageTester {
         check::loopback_warnings(machine, &test.checks).for_each(told);
         checked.map_err(|unmet| AttemptError::failed(unmet.to_string()))?;
         let took = since().as_secs_f64();
-        check::require_no_failed_units(&*self.clock, machine, test, attempt, number).await?;
+        let has_network = self.is_for_azure && test.place == BootIn::Vm;
+        let allowed = check::AllowedFailures { test, has_network };
+        check::require_no_failed_units(&*self.clock, machine, allowed, attempt, number).await?;
         let place = match (test.place, test.secure_boot) {
             (BootIn::Namespaces, _) => "namespaces",
             (BootIn::Vm, false) => "a virtual machine",

@@ -130,7 +130,11 @@ async fn run_checks(
             let text = "warning: failed units are not listed, because the image has no VM agent";
             attempt.log.engine(0, text);
         } else {
-            check::require_no_failed_units(&*bakes.clock, &machine, test, attempt, 0).await?;
+            let allowed = check::AllowedFailures {
+                test,
+                has_network: true,
+            };
+            check::require_no_failed_units(&*bakes.clock, &machine, allowed, attempt, 0).await?;
         }
     }
     Ok(())

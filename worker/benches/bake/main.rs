@@ -309,6 +309,7 @@ impl Bench {
             let image = self.image(&source).await?;
             let assignment = self.farm.assignment(WorkOrder::Test {
                 is_rescan: false,
+                is_for_azure: false,
                 tests: source.pipeline.test.clone(),
                 image: Box::new(image),
                 images: Vec::new(),

@@ -27,15 +27,14 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 const ERRORS_MAX: u32 = 3;
 /// The number of units whose logs are shown.
 const SHOWN_UNITS_MAX: usize = 3;
-/// Units that need a network or a cloud, which a local test does not have.
-const NEED_CLOUD: [&str; 9] = [
+/// Units that need a network, which only a test like Azure's VMs has.
+const NEED_NETWORK: [&str; 3] = ["networking.service", "ifup@*", "*-wait-online*"];
+/// Units that need a cloud, which a local test does not have.
+const NEED_CLOUD: [&str; 6] = [
     "cloud-*.service",
     "walinuxagent*",
     "waagent*",
     "hv-*",
-    "networking.service",
-    "ifup@*",
-    "*-wait-online*",
     "sshd-keygen*",
     "ssh.service",
 ];
@@ -57,6 +56,15 @@ const NEED_KERNEL: [&str; 14] = [
     "keyboard-setup.service",
 ];
 
+/// What decides which units may fail.
+#[derive(Clone, Copy, Debug)]
+pub struct AllowedFailures<'t> {
+    /// The test, with its place and `allowFailedUnits`.
+    pub test: &'t BootTest,
+    /// Whether its machine has a network like Azure's.
+    pub has_network: bool,
+}
+
 /// The output of [`LIST_UNITS`].
 #[derive(Debug, Default, PartialEq, Eq)]
 struct UnitListing {
@@ -67,15 +75,15 @@ struct UnitListing {
 }
 
 impl UnitListing {
-    /// Reads a listing, without the units that may fail in `test`.
-    fn parse(output: &str, test: &BootTest) -> UnitListing {
+    /// Reads a listing, without the units that may fail.
+    fn parse(output: &str, allowed: AllowedFailures<'_>) -> UnitListing {
         let mut listing = UnitListing::default();
         for line in output.lines() {
             match line.split_whitespace().collect::<Vec<&str>>()[..] {
                 // Early in the boot, systemctl prints only that it cannot connect.
                 ["systemd"] => (listing.has_systemd, listing.is_booting) = (true, true),
                 ["running" | "degraded" | "maintenance"] => listing.is_booting = false,
-                [unit, ..] if may_fail(unit, test) => {}
+                [unit, ..] if may_fail(unit, allowed) => {}
                 [unit, _, "failed", ..] => listing.failed.push(unit.to_owned()),
                 [unit, _, _, "auto-restart", ..] => listing.restarting.push(unit.to_owned()),
                 _ => {}
@@ -85,10 +93,11 @@ impl UnitListing {
     }
 }
 
-fn may_fail(unit: &str, test: &BootTest) -> bool {
+fn may_fail(unit: &str, AllowedFailures { test, has_network }: AllowedFailures<'_>) -> bool {
     let matches = |patterns: &[&str]| patterns.iter().any(|glob| glob_matches(glob, unit));
     let is_listed = |name: &String| name == unit || unit.strip_suffix(".service") == Some(name);
     test.allow_failed_units.iter().any(is_listed)
+        || (!has_network && matches(&NEED_NETWORK))
         || (test.place != BootIn::Azure && matches(&NEED_CLOUD))
         || (test.place == BootIn::Namespaces && matches(&NEED_KERNEL))
 }
@@ -98,12 +107,12 @@ fn may_fail(unit: &str, test: &BootTest) -> bool {
 pub async fn require_no_failed_units(
     clock: &dyn Clock,
     machine: &CheckTarget,
-    test: &BootTest,
+    allowed: AllowedFailures<'_>,
     attempt: &TaskAttempt,
     step: u16,
 ) -> Result<(), AttemptError> {
     let warn = |text: String| attempt.log.engine(step, format!("warning: {text}"));
-    let units = match find_failed_units(clock, machine, test).await {
+    let units = match find_failed_units(clock, machine, allowed).await {
         Ok(units) if units.is_empty() => return Ok(()),
         Ok(units) => units,
         Err(problem) => {
@@ -138,7 +147,7 @@ pub async fn require_no_failed_units(
 async fn find_failed_units(
     clock: &dyn Clock,
     machine: &CheckTarget,
-    test: &BootTest,
+    allowed: AllowedFailures<'_>,
 ) -> Result<Vec<String>, String> {
     let start = clock.monotonic();
     let mut errors = 0;
@@ -149,7 +158,7 @@ async fn find_failed_units(
         let list_result = with_timeout(clock, COMMAND_TIMEOUT, machine.shell.run(LIST_UNITS)).await;
         match list_result.map_err(|late| late.to_string())? {
             Ok(ran) => {
-                let listing = UnitListing::parse(&ran.output, test);
+                let listing = UnitListing::parse(&ran.output, allowed);
                 if !listing.has_systemd || !listing.failed.is_empty() {
                     return Ok(listing.failed);
                 }
@@ -208,6 +217,11 @@ sys-kernel-config.mount loaded failed failed Kernel Configuration File System
         }
     }
 
+    fn offline(test: &BootTest) -> AllowedFailures<'_> {
+        let has_network = false;
+        AllowedFailures { test, has_network }
+    }
+
     /// A healthy machine that takes 200 ms for each listing.
     #[derive(Debug, Default)]
     struct SlowListings {
@@ -233,7 +247,7 @@ sys-kernel-config.mount loaded failed failed Kernel Configuration File System
             shell: shell.clone(),
         };
         let (clock, test) = (&shell.clock, boot_test(BootIn::Namespaces, &[]));
-        let mut watch = std::pin::pin!(find_failed_units(clock, &machine, &test));
+        let mut watch = std::pin::pin!(find_failed_units(clock, &machine, offline(&test)));
         while futures_util::FutureExt::now_or_never(&mut watch).is_none() {
             assert!(clock.advance_to_next());
         }
@@ -242,13 +256,23 @@ sys-kernel-config.mount loaded failed failed Kernel Configuration File System
 
     #[test]
     fn every_failed_unit_counts_unless_the_place_of_the_test_cannot_run_it() {
-        let failed = |place| UnitListing::parse(LISTING, &boot_test(place, &[])).failed;
+        let failed = |place| UnitListing::parse(LISTING, offline(&boot_test(place, &[]))).failed;
         assert_eq!(
             failed(BootIn::Namespaces),
             ["queue.service", "nginx.service"]
         );
         assert_eq!(failed(BootIn::Vm)[2..], ["sys-kernel-config.mount"]);
         assert_eq!(failed(BootIn::Azure).len(), 4);
+    }
+
+    #[test]
+    fn a_network_unit_may_fail_only_without_a_network() {
+        let listing = "systemd\nsystemd-networkd-wait-online.service loaded failed failed Wait\n";
+        let test = &boot_test(BootIn::Vm, &[]);
+        for has_network in [false, true] {
+            let listing = UnitListing::parse(listing, AllowedFailures { test, has_network });
+            assert_eq!(listing.failed.len(), usize::from(has_network));
+        }
     }
 
     #[test]
@@ -259,10 +283,16 @@ sys-kernel-config.mount loaded failed failed Kernel Configuration File System
             restarting: vec!["app.service".to_owned()],
             ..UnitListing::default()
         };
-        assert_eq!(UnitListing::parse(LISTING, &test), expected);
-        assert_eq!(UnitListing::parse("", &test), UnitListing::default());
+        assert_eq!(UnitListing::parse(LISTING, offline(&test)), expected);
+        assert_eq!(
+            UnitListing::parse("", offline(&test)),
+            UnitListing::default()
+        );
         for early in ["systemd\nstarting\n", "systemd\nFailed to connect to bus\n"] {
-            assert!(UnitListing::parse(early, &test).is_booting, "{early}");
+            assert!(
+                UnitListing::parse(early, offline(&test)).is_booting,
+                "{early}"
+            );
         }
     }
 }

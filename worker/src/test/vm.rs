@@ -31,8 +31,10 @@ use crate::vm::{
 };
 
 mod serial;
+mod shape;
 
 use serial::{ForwardedPorts, SerialLine};
+use shape::VmShape;
 
 const MEMORY_MIB: u32 = 1024;
 /// The port on which qemu exposes the serial line for commands. It is in a private network, where
@@ -44,6 +46,7 @@ const LOOK: Duration = Duration::from_secs(1);
 const REFUSED: [&str; 2] = ["Access Denied", "Security Violation"];
 /// Reads the variable whose fifth and last byte shows whether Secure Boot is enabled.
 const ASK_SECURE_BOOT: &str = "cd /sys/firmware/efi/efivars && { [ -e SecureBoot-* ] || mount -t efivarfs efivarfs .; } && cd . && od -An -tu1 -j4 -N1 SecureBoot-*";
+const START_NETWORK: &str = "[ ! -d /run/systemd/system ] || systemctl start network-online.target";
 
 /// A running virtual machine.
 pub(super) struct VmGuest {
@@ -69,22 +72,31 @@ pub(super) async fn start(
     vm::check_vm_programs(Some([code, variables]), "tests `in: vm`")?;
     let place = tester.hypervisor.place(&tester.folder()?);
     let (from, checked) = (disk.to_owned(), checked.clone());
+    let is_for_azure = tester.is_for_azure;
     let making = {
         let place = place.clone();
-        move || -> Result<(), String> {
+        move || -> Result<VmShape, String> {
             let io = |err: io::Error| format!("prepare the virtual machine's files: {err}");
             place.make().map_err(io)?;
             let disk = place.files.join("disk");
             oast_disk::sparse_copy::copy_with_holes(&from, &disk).map_err(io)?;
             inject(&disk, &checked).map_err(|why| format!("prepare the disk: {why}"))?;
+            let shape = match is_for_azure {
+                true => VmShape::for_azure(&open_disk(&disk)?),
+                false => VmShape::Plain,
+            };
+            let file = fs::File::options().write(true).open(&disk).map_err(io)?;
+            let len = shape.disk_bytes(file.metadata().map_err(io)?.len());
+            file.set_len(len).map_err(io)?;
             fs::copy(variables, place.files.join("variables")).map_err(io)?;
-            place.make_writable(&["disk", "variables"]).map_err(io)
+            place.make_writable(&["disk", "variables"]).map_err(io)?;
+            Ok(shape)
         }
     };
     let made = tester.tasks.blocking("prepare-vm", making).await?;
-    made.map_err(AttemptError::errored)?;
+    let shape = made.map_err(AttemptError::errored)?;
 
-    let spec = place.spec(arguments(test, code));
+    let spec = place.spec(arguments(test, code, shape));
     let started = tester.hypervisor.start(&place, spec).await?;
     let how = match &started.emulated {
         None => "the disk boots in a virtual machine, with KVM".to_owned(),
@@ -104,16 +116,20 @@ pub(super) async fn start(
             }),
             shell,
         },
-        how,
+        how: how + &shape.description(),
         clock: tester.clock.clone(),
         sandbox: started.sandbox,
         place,
     })
 }
 
+fn open_disk(disk: &Utf8Path) -> Result<DiskReader, String> {
+    DiskReader::open(disk).map_err(|err| error_chain(&err).to_string())
+}
+
 /// Adds the unit for commands, and the drop-ins that keep Azure's agents from starting.
 fn inject(disk: &Utf8Path, checked: &CheckedDisk) -> Result<(), String> {
-    let reader = DiskReader::open(disk).map_err(|err| error_chain(&err).to_string())?;
+    let reader = open_disk(disk)?;
     let exists = |path: &str| reader.has(path).unwrap_or(false);
     let drop_ins: Vec<(String, String, &str)> = agents::drop_ins(exists)
         .into_iter()
@@ -129,7 +145,7 @@ fn inject(disk: &Utf8Path, checked: &CheckedDisk) -> Result<(), String> {
     image::inject_files(disk, checked, &files).map_err(|err| error_chain(&err).to_string())
 }
 
-fn arguments(test: &BootTest, code: &str) -> Vec<String> {
+fn arguments(test: &BootTest, code: &str, shape: VmShape) -> Vec<String> {
     let mut forwarding = String::new();
     for check in &test.checks {
         let port = match check {
@@ -167,14 +183,8 @@ fn arguments(test: &BootTest, code: &str) -> Vec<String> {
         &format!("if=pflash,format=raw,unit=0,readonly=on,file={code}"),
         "-drive",
         &format!("if=pflash,format=raw,unit=1,file={FILES}/variables"),
-        "-drive",
-        &format!("if=virtio,format=raw,cache=unsafe,file={FILES}/disk"),
         "-netdev",
         &format!("user,id=net,restrict=on{forwarding}"),
-        "-device",
-        "virtio-net-pci,netdev=net,romfile=",
-        "-device",
-        "virtio-rng-pci",
         "-chardev",
         &format!("file,id=console,path={FILES}/{CONSOLE}"),
         "-device",
@@ -185,7 +195,27 @@ fn arguments(test: &BootTest, code: &str) -> Vec<String> {
         "isa-serial,chardev=line",
     ];
     let all = machine.iter().chain(&parts);
-    all.map(|text| (*text).to_owned()).collect()
+    let all = all.map(|text| (*text).to_owned());
+    all.chain(shape.arguments()).collect()
+}
+
+/// Waits for the network, as cloud-init does on Azure before any service starts. A unit that gives up is
+/// then among the failed ones.
+pub(super) async fn wait_for_network(
+    clock: &dyn Clock,
+    machine: &CheckTarget,
+    limit: Duration,
+) -> Result<(), AttemptError> {
+    match with_timeout(clock, limit, machine.shell.run(START_NETWORK)).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(why)) => Err(AttemptError::errored(format!(
+            "query the virtual machine: {why}"
+        ))),
+        Err(_) => Err(AttemptError::failed(
+            "the network did not come online in time: an interface without DHCP must not hold up the \
+             boot; see `oast image lint --azure`",
+        )),
+    }
 }
 
 /// Waits until the guest responds and, if the test requires it, verifies that Secure Boot is

@@ -71,3 +71,54 @@ pub async fn a_marketplace_template_gives_an_image_that_azure_can_provision(
         (outcome, log) => bail!("{outcome:?}\n{log}"),
     }
 }
+
+/// The second image has the waiting of a base without the profile.
+pub async fn an_emulated_machine_like_azures_waits_for_no_second_interface(
+    bench: &Bench,
+) -> Result<()> {
+    if !crate::disks::can_boot_a_vm() {
+        return Ok(());
+    }
+    let boot = async |steps: &str| {
+        let text = format!(
+            "apiVersion: oast/v1\nname: web\nteam: demo\ntriggers: [{{ git: {{}} }}]\n\
+             bake: {{ from: debian-12, steps: [{steps}] }}\n\
+             publish: {{ image: web, channel: candidate, regions: [westeurope] }}\n"
+        );
+        let image = bench.bake_file(&text, Given::default()).await?.image()?;
+        let checks = [
+            "findmnt -no SOURCE / | grep nvme",
+            "test $(df -BG --output=size / | tr -dc 0-9) -ge 29",
+            "test $(ls /sys/class/net | wc -l) = 3",
+            "grep -x 240 /sys/module/nvme_core/parameters/io_timeout",
+            "systemctl is-active chrony network-online.target",
+            "logrotate --debug /etc/logrotate.conf 2>&1 | grep -w 268435456",
+            "systemctl cat logrotate.timer | grep -x OnCalendar=hourly",
+            "systemd-analyze verify /etc/systemd/system/oast-host-clock.service",
+        ];
+        let checks = checks.map(|command| format!("{{ command: '{command}' }}"));
+        let test = format!(
+            "  - boot: {{ in: vm, timeout: 15m, checks: [{}] }}\n",
+            checks.join(", ")
+        );
+        bench.test_for(&image, &test, Vec::new(), true).await
+    };
+    let (outcome, log) = boot("").await?;
+    println!("{log}");
+    ensure!(
+        matches!(outcome, AttemptOutcome::Succeeded(_)),
+        "{outcome:?}"
+    );
+    contains(&log, &["as on Azure, it has NVMe"])?;
+
+    let (outcome, log) =
+        boot("run: rm -r /etc/systemd/system/systemd-networkd-wait-online.service.d").await?;
+    let outcome = format!("{outcome:?}\n{log}");
+    contains(
+        &outcome,
+        &[
+            "Failed",
+            "systemd-networkd-wait-online.service failed in the boot test",
+        ],
+    )
+}

@@ -198,6 +198,17 @@ impl Bench {
         tests: &str,
         images: Vec<NamedImage>,
     ) -> Result<(AttemptOutcome, String)> {
+        self.test_for(image, tests, images, false).await
+    }
+
+    /// [`Bench::test`], for an image that may go to Azure.
+    pub async fn test_for(
+        &self,
+        image: &BakedImage,
+        tests: &str,
+        images: Vec<NamedImage>,
+        is_for_azure: bool,
+    ) -> Result<(AttemptOutcome, String)> {
         let text = format!(
             "apiVersion: oast/v1\nname: web\nteam: demo\ntriggers: [{{ git: {{}} }}]\nbake: {{ from: debian-12 }}\npublish: {{ image: web, channel: candidate }}\ntest:\n{tests}"
         );
@@ -206,6 +217,7 @@ impl Bench {
         let pipeline = parsed.value.context(problems)?;
         let assignment = self.farm.assignment(WorkOrder::Test {
             is_rescan: false,
+            is_for_azure,
             tests: pipeline.test,
             image: Box::new(image.clone()),
             images,

@@ -263,10 +263,14 @@ pub async fn the_boot_chain_follows_the_pipeline_and_the_image(bench: &Bench) ->
     contains(&done.log, &["GRUB's settings are ignored until"])
 }
 
-pub async fn an_emulated_machine_follows_its_boot_settings_and_swaps(bench: &Bench) -> Result<()> {
+pub fn can_boot_a_vm() -> bool {
     let programs = ["/usr/bin/qemu-system-x86_64", "/usr/share/OVMF"];
     let is_there = |path: &str| have(Path::new(path).exists(), path, "booting a disk");
-    if !programs.into_iter().all(is_there) {
+    programs.into_iter().all(is_there)
+}
+
+pub async fn an_emulated_machine_follows_its_boot_settings_and_swaps(bench: &Bench) -> Result<()> {
+    if !can_boot_a_vm() {
         return Ok(());
     }
     let settings = r#"  disk: { kernelArgs: [loop.max_part=3] }

@@ -175,6 +175,7 @@ async fn all() -> Result<()> {
         tested::a_scanner_of_the_team_judges_what_an_image_is_made_of,
         tested::what_packer_leaves_is_a_base,
         installer::an_emulated_installer_leaves_a_base,
+        azure::an_emulated_machine_like_azures_waits_for_no_second_interface,
         disks::an_emulated_machine_follows_its_boot_settings_and_swaps,
         tested::an_emulated_machine_starts_the_signed_disk_and_refuses_the_unified_one,
     );

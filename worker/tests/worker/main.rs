@@ -231,6 +231,7 @@ async fn bakes(root: &Utf8Path) -> Result<()> {
     let began = Instant::now();
     let tests = farm.assignment(WorkOrder::Test {
         is_rescan: false,
+        is_for_azure: false,
         tests: source.pipeline.test.clone(),
         image: Box::new(image.clone()),
         images: Vec::new(),

@@ -353,6 +353,9 @@ pub enum WorkOrder {
         /// The image is already published, so a scanner's rejection is a result and not a failure.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_rescan: bool,
+        /// The image goes to Azure, so a test's VM is shaped like Azure's.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_for_azure: bool,
     },
     /// Make the image available in a region.
     Publish {

@@ -168,6 +168,7 @@ impl Ledger {
             image: Box::new(record.image.clone()),
             images: scanners.collect(),
             is_rescan: true,
+            is_for_azure: false,
         })
     }
 

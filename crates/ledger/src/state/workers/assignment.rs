@@ -10,7 +10,9 @@ use oast_model::feature::Feature;
 use oast_model::fleet::{AssignedChecks, DeployImage, VersionRef};
 use oast_model::ids::{LeaseToken, RunId};
 use oast_model::names::{ChannelName, ImageName, SecretName, TeamName, scoped};
-use oast_model::pipeline::{BootIn, BootTest, ImageCheck, Pipeline, TestSpec};
+use oast_model::pipeline::{
+    BootIn, BootTest, ImageCheck, Pipeline, TestSpec, azure_profile, cloud_base,
+};
 use oast_model::resource::{RemoteAccess, hosted_repository_name};
 use oast_model::task::{
     BatchAction, NamedImage, RunOrigin, Task, TaskAssignment, TaskKind, TaskOwner, WorkOrder,
@@ -157,12 +159,15 @@ impl Ledger {
                 }
             }
             TaskKind::Test => {
-                let tests = run.pipeline.as_ref()?.test.clone();
+                let pipeline = run.pipeline.as_ref()?;
+                let tests = pipeline.test.clone();
                 WorkOrder::Test {
                     images: self.named_images(run, tests.iter().filter_map(TestSpec::image)),
                     tests,
                     image: Box::new(run.image()?.clone()),
                     is_rescan: false,
+                    is_for_azure: cloud_base::publishes_to_azure(pipeline, false)
+                        || azure_profile::has_step(&pipeline.bake),
                 }
             }
             TaskKind::Publish(region) | TaskKind::Replicate(region) => {
