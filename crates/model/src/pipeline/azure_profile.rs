@@ -19,7 +19,12 @@ const KERNEL_PREFIX: &str = "linux-image-";
 fn profile_packages(distribution: BaseDistribution, release: &str) -> &'static [&'static str] {
     match (distribution, release) {
         (BaseDistribution::Debian, "12") => &[TIME_SERVICE, "hyperv-daemons"],
-        (BaseDistribution::Debian, _) => &[TIME_SERVICE, "hyperv-daemons", "azure-vm-utils"],
+        (BaseDistribution::Debian, _) => &[
+            TIME_SERVICE,
+            "hyperv-daemons",
+            "azure-vm-utils",
+            "systemd-repart",
+        ],
         (BaseDistribution::Ubuntu, _) => &[TIME_SERVICE, "linux-image-azure"],
     }
 }
@@ -98,7 +103,10 @@ mod tests {
     fn a_pipelines_own_time_service_or_kernel_is_not_displaced() {
         for (keys, expected) in [
             ("from: debian-12", "chrony hyperv-daemons"),
-            ("from: debian-13", "chrony hyperv-daemons azure-vm-utils"),
+            (
+                "from: debian-13",
+                "chrony hyperv-daemons azure-vm-utils systemd-repart",
+            ),
             ("from: ubuntu-22.04", "chrony linux-image-azure"),
             ("from: debian-12, packages: [chrony=4.3]", "hyperv-daemons"),
             (
