@@ -50,9 +50,10 @@ async fn a_base_crosses_a_breaking_link_once_and_a_bad_cache_only_costs_time() -
         Ok(link.carried(Flow::Down) - before)
     };
 
-    // Both transfers of the base break, and continue within the same attempt.
+    // Both transfers of the base break, and continue within the same attempt. The upload then often ends before
+    // the session is back, on which the worker offers its chunks.
     link.cut_after(Flow::Down, BASE_BYTES / 2);
-    link.cut_after(Flow::Up, BASE_BYTES / 2);
+    link.cut_after(Flow::Up, BASE_BYTES - (64 << 10));
     ensure!(bake_on("worker-1")? > BASE_BYTES);
     let retries = metric(&farm, "worker-1", "oast_worker_store_retries_total")?;
     ensure!(retries >= 2.0, "{retries} retries");

@@ -34,6 +34,8 @@ const CALL_CHUNKS: usize = 4096;
 const LOCATE: Duration = Duration::from_secs(5);
 /// Interval between calls that keep this worker in the leader's directory.
 const ANNOUNCE_EVERY: Duration = Duration::from_secs(30);
+/// After this long without a call, the leader asks for the whole list again.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(90);
 /// A holder is nearby: it has this long to accept a connection, and to answer a ping.
 const NEAR: Duration = Duration::from_secs(2);
 /// A holder that failed is not asked again for this long. Connections are renewed as often.
@@ -87,6 +89,22 @@ impl CacheSharing {
             self.call(&[], held, false).await?;
         }
         Ok(())
+    }
+
+    /// Tries again with each new session. A link that breaks during a transfer also ends the session, and a
+    /// leader that still knows this worker does not ask for its list.
+    async fn announce_across_sessions(&self, chunks: &[Digest]) -> Result<(), Status> {
+        let mut leader = self.leader.clone();
+        loop {
+            leader.mark_unchanged();
+            let Err(status) = self.announce(chunks).await else {
+                return Ok(());
+            };
+            let changed = with_timeout(&*self.clock, FORGOTTEN_AFTER, leader.changed()).await;
+            if !matches!(changed, Ok(Ok(()))) {
+                return Err(status);
+            }
+        }
     }
 
     /// Stays in the leader's directory until shutdown, and lists the cache for each new leader.
@@ -251,7 +269,7 @@ impl NearbyCaches for NearbyReader {
     fn announce(&self, chunks: Vec<Digest>) {
         let sharing = Arc::clone(&self.sharing);
         self.runtime.spawn(async move {
-            if let Err(status) = sharing.announce(&chunks).await {
+            if let Err(status) = sharing.announce_across_sessions(&chunks).await {
                 debug!(
                     reason = status.message(),
                     "Cannot report newly cached chunks."
