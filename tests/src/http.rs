@@ -13,6 +13,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct Answer {
     pub status: u16,
+    /// The status line and the headers.
+    pub head: String,
     pub body: String,
 }
 
@@ -30,6 +32,24 @@ pub fn get(address: &str, path: &str) -> Result<Answer> {
 /// There was no answer.
 pub fn post(address: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Result<Answer> {
     request(address, "POST", path, headers, body)
+}
+
+/// Signs in to a member's pages, and asks for one.
+///
+/// # Errors
+/// There was no answer, or the token was refused.
+pub fn get_signed_in(address: &str, token: &str, path: &str) -> Result<Answer> {
+    let form = [("Content-Type", "application/x-www-form-urlencoded")];
+    let head = post(
+        address,
+        "/sign-in",
+        &form,
+        format!("token={token}").as_bytes(),
+    )?
+    .head;
+    let cookie = head.split_once("set-cookie: ").context("no cookie")?.1;
+    let cookie = cookie.split(';').next().unwrap_or_default();
+    request(address, "GET", path, &[("Cookie", cookie)], b"")
 }
 
 /// Sends any request.
@@ -61,9 +81,10 @@ pub fn request(
     let text = String::from_utf8_lossy(&bytes);
     let status = text.split(' ').nth(1).context("no status in the answer")?;
     let status = status.parse().context("no status in the answer")?;
-    let body = text.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+    let (head, body) = text.split_once("\r\n\r\n").unwrap_or((&text, ""));
     Ok(Answer {
         status,
+        head: head.to_owned(),
         body: body.to_owned(),
     })
 }
@@ -98,6 +119,7 @@ impl KeepAliveClient {
         self.0 = (!head.contains("Connection: close")).then_some(stream);
         Ok(Answer {
             status,
+            head,
             body: String::from_utf8(body)?,
         })
     }

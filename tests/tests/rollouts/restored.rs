@@ -7,10 +7,10 @@ use anyhow::{Context, Result, ensure};
 use oast_proto::v1::{FindInstancesRequest, GetBoardRequest, GetImageUsageRequest};
 use oast_tests::api::call;
 use oast_tests::farm::Plan;
-use oast_tests::need;
 use oast_tests::stage::{LONG, Stage};
 use oast_tests::traffic::Traffic;
 use oast_tests::wait::{seen, until};
+use oast_tests::{http, need};
 
 const FLEET: &str = "web-restored";
 /// It is created after the snapshot.
@@ -97,7 +97,13 @@ async fn names_no_restored_version(stage: &Stage) -> Result<()> {
     for command in [&["fleet", "show", FLEET][..], &["fleet", "list"]] {
         let shown = cli.good(command)?;
         ensure!(shown.contains("web:1 (in the backup)"), "{shown}");
+        ensure!(shown.contains("succeeded in the backup"), "{shown}");
     }
+    let (address, token) = (stage.farm.address(1), stage.farm.token("admin"));
+    let page = http::get_signed_in(&address, token, &format!("/fleets/{FLEET}"))?.body;
+    let last = page.split_once("Last rollout").context("no rollout")?.1;
+    let last = last.split("</dd>").next().unwrap_or_default();
+    ensure!(last.ends_with("in the backup"), "{last}");
     let api = stage.farm.api(stage.farm.leader().await?)?;
     // The farm knows neither the packages nor the base of web:2.
     for (version, package) in [("web:1", ""), ("web:1", "libc6"), ("", "libc6")] {
@@ -249,6 +255,26 @@ async fn a_restore_changes_no_instance_and_uses_no_version_number_again() -> Res
     stage.farm.finish().await
 }
 
+/// The restored state has no fleet that could show it.
+fn shows_what_is_left(stage: &Stage, expected: &str) -> Result<()> {
+    let status = stage.cli.good(&["status"])?;
+    let (fleets, waiting) = status.split_once("Waiting for you:").unzip();
+    ensure!(
+        fleets.is_some_and(|text| text.contains("The restored state has no fleet"))
+            && waiting.is_some_and(|text| text.contains(expected)),
+        "{status}"
+    );
+    let list = stage.cli.run(&["fleet", "list"])?.said();
+    ensure!(list.contains("The restored state has no fleets"), "{list}");
+    let board = http::get_signed_in(&stage.farm.address(1), stage.farm.token("admin"), "/")?.body;
+    let attention = board.split_once("Needs attention");
+    ensure!(
+        attention.is_some_and(|(_, items)| items.contains(expected)),
+        "{board}"
+    );
+    Ok(())
+}
+
 async fn restore_without_workers(stage: &Stage) -> Result<()> {
     let (cli, farm) = (&stage.cli, &stage.farm);
     let file = farm.folder().join("empty.oast").display().to_string();
@@ -263,6 +289,7 @@ async fn restore_without_workers(stage: &Stage) -> Result<()> {
         farm.kill(worker).await?;
     }
     restore(stage, &file).await?;
+    shows_what_is_left(stage, "oast operator reconcile")?;
     cli.good(&["operator", "reconcile", "--allow-missing", "--yes"])?;
     let refusal = farm.apply(&later).await.err().context("it was created")?;
     ensure!(
@@ -277,6 +304,7 @@ async fn restore_without_workers(stage: &Stage) -> Result<()> {
         Ok(seen(said.contains("and was kept").then_some(()), said))
     })
     .await?;
+    shows_what_is_left(stage, LATER)?;
     cli.run(&["operator", "store", "collect", "--yes"])?
         .failed(1, &["nothing is collected", LATER])?;
     farm.apply(&later).await?;

@@ -20,7 +20,7 @@ use self::deployments::FleetDeployment;
 use self::git::LocalCommit;
 use self::waiting::{OutstandingApproval, PendingAction};
 use super::block_on;
-use super::fleets::fleet::fetch_fleet;
+use super::fleets::fleet::{NO_RESTORED_FLEETS, fetch_fleet, may_lack_fleets};
 use super::runs::run::{fetch_run, run_note};
 use crate::browser::{path_with_query, show_page};
 use crate::client::FarmClient;
@@ -63,6 +63,9 @@ struct StatusReport {
     deployments: Vec<FleetDeployment>,
     waiting: Vec<PendingAction>,
     waiting_for_others: Vec<OutstandingApproval>,
+    /// Whether fleets may run that the farm does not have.
+    #[serde(skip)]
+    may_lack_fleets: bool,
 }
 
 /// Runs `oast status`.
@@ -86,13 +89,13 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             Some(commit) => list_commit_runs(&client, &team, &commit.id).await?,
             None => Vec::new(),
         };
-        let fleets = client
+        let listed = client
             .call(|member| {
                 let request = v1::ListFleetsRequest { team: team.clone() };
                 async move { member.fleets().list_fleets(request).await }
             })
-            .await?
-            .fleets;
+            .await?;
+        let fleets = &listed.fleets;
         if let Some(both) = fleets
             .iter()
             .find(|it| Some(&it.name) == args.commit.as_ref())
@@ -102,20 +105,21 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 both.name, both.team
             ));
         }
-        let versions = deployments::fetch_versions(&client, &fleets).await?;
+        let versions = deployments::fetch_versions(&client, fleets).await?;
         let (waiting, waiting_for_others) =
-            waiting::find_pending_actions(&client, &team, &fleets).await?;
+            waiting::find_pending_actions(&client, &team, &listed).await?;
         let mut deployments = match &commit {
-            Some(commit) => deployments::related_to(&fleets, &versions, &runs, |other| {
+            Some(commit) => deployments::related_to(fleets, &versions, &runs, |other| {
                 git::measure_distance(directory, &commit.id, other)
             }),
-            None => deployments::of_all_fleets(&fleets, &versions),
+            None => deployments::of_all_fleets(fleets, &versions),
         };
-        deployments::add_rollbacks(&client, &fleets, &mut deployments).await?;
+        deployments::add_rollbacks(&client, fleets, &mut deployments).await?;
         let report = StatusReport {
             deployments,
             waiting,
             waiting_for_others,
+            may_lack_fleets: may_lack_fleets(&listed),
             runs: runs.into_iter().map(json::Run::from).collect(),
             commit: commit.clone(),
         };
@@ -193,11 +197,18 @@ fn render_report(report: &StatusReport) -> String {
     if let Some(commit) = &report.commit {
         sections.push(render_commit(commit));
         sections.push(match report.runs.as_slice() {
+            [] if report.may_lack_fleets => {
+                "The restored state has no run of this commit.\n".to_owned()
+            }
             [] => explain_missing_run(&deployments::versions_with_commit(&report.deployments)),
             runs => render_runs(runs),
         });
     }
     sections.push(match (report.deployments.as_slice(), &report.commit) {
+        ([], Some(_)) if report.may_lack_fleets => {
+            "The restored state has no fleet with a commit of this repository.\n".to_owned()
+        }
+        ([], None) if report.may_lack_fleets => format!("{NO_RESTORED_FLEETS}\n"),
         ([], Some(_)) => "No fleet runs a commit of this repository.\n".to_owned(),
         ([], None) => "There are no fleets. Create one with `oast apply -f FILE`.\n".to_owned(),
         (all, commit) => deployments::render_deployments(all, commit.is_some()),
@@ -316,6 +327,7 @@ mod tests {
                 reason: "api:3 on api-prod: awaiting approval".into(),
                 refusal: "you have already approved it".into(),
             }],
+            may_lack_fleets: false,
         };
         let expected = "\
 Commit  0965269b1c Fix the \\u{1b}[2Jcart

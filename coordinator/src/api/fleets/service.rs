@@ -65,7 +65,12 @@ impl Fleets for FleetsApi {
         let fleets = view.fleets().iter();
         let fleets = fleets.filter(|(_, fleet)| is_match(&fleet.spec.team));
         let fleets = fleets.map(|(_, fleet)| self.fleet(fleet)).collect();
-        Ok(Response::new(v1::ListFleetsResponse { fleets }))
+        let unknown = view.unknown_fleets().filter(|(_, team, _)| is_match(team));
+        Ok(Response::new(v1::ListFleetsResponse {
+            fleets,
+            awaits_decision: view.awaits_decision(),
+            undeclared: unknown.map(|(name, ..)| name.to_string()).collect(),
+        }))
     }
 
     async fn get_fleet(

@@ -28,7 +28,7 @@ fn is_critical(status: Option<&v1::StatusSummary>) -> bool {
     status.is_some_and(|status| status.level == "critical")
 }
 
-/// Renders the section: critical fleets first, then other fleets, default branches and other
+/// Renders the section: a restore first, then critical fleets, other fleets, default branches and other
 /// branches. Within each group, the newest comes first.
 pub(crate) async fn load_section(
     api: &ApiService,
@@ -40,7 +40,7 @@ pub(crate) async fn load_section(
     let is_urgent = |fleet: &&v1::Fleet| status_if_urgent(fleet.status.as_ref()).is_some();
     let mut urgent: Vec<&v1::Fleet> = fleets.iter().filter(is_urgent).collect();
     urgent.sort_by_key(|fleet| Reverse((is_critical(fleet.status.as_ref()), fleet.seq)));
-    let mut items = Vec::new();
+    let mut items = restore_items(api, visitor);
     for fleet in &urgent {
         let active = rollouts.iter().find(|one| one.id == fleet.active_rollout);
         let roll_back = match fleet.revoked.is_empty() {
@@ -79,6 +79,30 @@ pub(crate) async fn load_section(
             @if more > 0 { p.quiet { (more) " more failed: " code { "oast pipeline list" } } }
         }
     })
+}
+
+/// What a restore leaves to do, apart from the declared fleets.
+fn restore_items(api: &ApiService, visitor: &PageVisitor) -> Vec<Markup> {
+    let view = api.farm.view();
+    let hold = view.awaits_decision().then(|| {
+        html! {
+            li.wait {
+                div.title { b { "The farm was restored" } }
+                p.quiet { "It is on hold until an administrator runs " code { "oast operator reconcile" } "." }
+            }
+        }
+    });
+    let unknown = view.unknown_fleets();
+    let unknown = unknown.filter(|(_, team, _)| visitor.caller.can_view(team));
+    let unknown = unknown.map(|(name, ..)| {
+        html! {
+            li.wait {
+                div.title { b { (name.as_str()) } }
+                p.quiet { "This fleet is not in the restored state, so it is not managed. Apply its file, set its secrets, and roll out a version." }
+            }
+        }
+    });
+    hold.into_iter().chain(unknown).collect()
 }
 
 fn upkeep_item(warning: &v1::UpkeepWarning) -> Markup {

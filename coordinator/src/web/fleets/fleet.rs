@@ -245,6 +245,7 @@ fn fleet_facts(fleet: &v1::Fleet, overview: Option<&v1::FleetOverview>) -> Marku
                 dd {
                     a href={ "/rollouts/" (fleet.last_rollout) } { (fleet.last_rollout) } " "
                     (words::phase_label(&fleet.last_phase))
+                    @if !fleet.restore.is_empty() && fleet.last_phase != "failed" { " in the backup" }
                 }
             }
             @if !fleet.policy.is_empty() { dt { "Policy" } dd { (fleet.policy.join(" · ")) } }

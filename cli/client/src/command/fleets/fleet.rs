@@ -127,6 +127,14 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     })
 }
 
+/// Stands in for an empty list if [`may_lack_fleets`].
+pub(crate) const NO_RESTORED_FLEETS: &str = "The restored state has no fleets.";
+
+/// Whether fleets from after a restored backup may be running.
+pub(crate) fn may_lack_fleets(listed: &v1::ListFleetsResponse) -> bool {
+    listed.awaits_decision || !listed.undeclared.is_empty()
+}
+
 /// Lists fleets.
 pub async fn list_fleets(connect: &ConnectArgs, output: OutputArgs) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
@@ -144,8 +152,11 @@ pub async fn list_fleets(connect: &ConnectArgs, output: OutputArgs) -> anyhow::R
             correct_canary_state(&client, fleet).await;
         }
     }
+    let empty = match may_lack_fleets(&response) {
+        true => &format!("{NO_RESTORED_FLEETS} `oast status` says what to do."),
+        false => "There are no fleets yet. Create one with `oast apply -f FILE`.",
+    };
     let fleets: Vec<_> = response.fleets.into_iter().map(json::Fleet::from).collect();
-    let empty = "There are no fleets yet. Create one with `oast apply -f FILE`.";
     output.list(
         &fleets,
         |fleet| &fleet.name,
@@ -307,7 +318,7 @@ async fn correct_canary_state(client: &FarmClient, fleet: &mut v1::Fleet) {
 fn rollout_state(fleet: &json::Fleet) -> String {
     let status = fleet.rollout_status.as_ref();
     match fleet.active_rollout.as_str() {
-        "" => json::state(status, &fleet.last_phase),
+        "" => json::state(status, &fleet.last_phase) + last_rollout_origin(fleet),
         active => format!("{active} {}", json::state(status, "active")),
     }
 }
@@ -403,6 +414,15 @@ fn is_from_backup(fleet: &json::Fleet, version: &str) -> bool {
     !fleet.restore.is_empty() && !version.is_empty() && version == fleet.good
 }
 
+/// Marks a result that only a restored backup knows. Since the restore, a rollout can only have failed.
+fn last_rollout_origin(fleet: &json::Fleet) -> &'static str {
+    match fleet.last_phase.as_str() {
+        "" | "failed" => "",
+        _ if fleet.restore.is_empty() => "",
+        _ => " in the backup",
+    }
+}
+
 /// `rollback` is the result of [`fetch_last_rollback`].
 fn format_fleet_details(fleet: &json::Fleet, rollback: &str, retry: Option<String>) -> String {
     let label = |version: &String, revision: u64| {
@@ -425,7 +445,10 @@ fn format_fleet_details(fleet: &json::Fleet, rollback: &str, retry: Option<Strin
     };
     let rollout = match (fleet.active_rollout.as_str(), fleet.last_rollout.as_str()) {
         ("", "") => String::new(),
-        ("", last) => format!("{last} ({})", fleet.last_phase.replace('_', " ")),
+        ("", last) => {
+            let phase = fleet.last_phase.replace('_', " ");
+            format!("{last} ({phase}{})", last_rollout_origin(fleet))
+        }
         _ if is_wait_shown => rollout_state(fleet),
         (active, _) => format!("{active} {wait}"),
     };

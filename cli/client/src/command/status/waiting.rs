@@ -13,7 +13,7 @@ const ACTIVE_RUNS_MAX: u32 = 500;
 /// Something that the user can unblock.
 #[derive(Debug, Serialize)]
 pub struct PendingAction {
-    /// The ID of the rollout or run, or the name of a restored fleet.
+    /// The ID of the rollout or run, or the name of a restored fleet. Empty for the whole farm.
     pub id: String,
     pub reason: String,
     /// The command that shows what would be approved; empty for other actions.
@@ -53,16 +53,35 @@ fn restore_action(fleet: &v1::Fleet) -> Option<PendingAction> {
     })
 }
 
-/// Finds the actions on `fleets` and on the runs of `team`, or of all teams if it is empty,
+/// What a restore leaves to do. The restored state may have none of the fleets that run.
+fn restore_actions(listed: &v1::ListFleetsResponse) -> Vec<PendingAction> {
+    let hold = listed.awaits_decision.then(|| PendingAction {
+        id: String::new(),
+        reason: "The farm was restored, and is on hold until an administrator decides".to_owned(),
+        review: String::new(),
+        command: "oast operator reconcile".to_owned(),
+    });
+    let undeclared = listed.undeclared.iter().map(|name| PendingAction {
+        id: name.clone(),
+        reason: format!(
+            "Fleet {name} is not in the restored state, so it is not managed: apply its file, set its secrets, and roll out a version"
+        ),
+        review: String::new(),
+        command: "oast apply -f FILE".to_owned(),
+    });
+    let declared = listed.fleets.iter().filter_map(restore_action);
+    hold.into_iter().chain(declared).chain(undeclared).collect()
+}
+
+/// Finds the actions on the listed fleets and on the runs of `team`, or of all teams if it is empty,
 /// and the approvals that are left to other users.
 pub async fn find_pending_actions(
     client: &FarmClient,
     team: &str,
-    fleets: &[v1::Fleet],
+    listed: &v1::ListFleetsResponse,
 ) -> Result<(Vec<PendingAction>, Vec<OutstandingApproval>), Status> {
-    let (mut actions, mut approvals) = (Vec::new(), Vec::new());
-    actions.extend(fleets.iter().filter_map(restore_action));
-    for fleet in fleets.iter().filter(|fleet| needs_user(fleet)) {
+    let (mut actions, mut approvals) = (restore_actions(listed), Vec::new());
+    for fleet in listed.fleets.iter().filter(|fleet| needs_user(fleet)) {
         // Only this call tells whether the user is allowed to act.
         let rollout = rollout::fetch_rollout(client, &fleet.active_rollout).await?;
         actions.extend(rollout_action(&rollout));

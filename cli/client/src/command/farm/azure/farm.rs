@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::Context as _;
 use oast_daemon::clock::{Clock as _, SystemClock, with_timeout};
 use oast_daemon::exit::ProcessExit;
-use oast_daemon::random;
 use oast_http::CidrBlock;
 use oast_proto::v1;
 use serde_json::{Value, json};
@@ -70,16 +69,11 @@ pub(super) struct ReadyFarm {
 impl ReadyFarm {
     /// A restored farm would accept the push, and not roll it out.
     pub(super) async fn require_no_hold(&self) -> anyhow::Result<()> {
-        let request = v1::ReconcileRequest {
-            request_id: random::request_id(),
-            dry_run: true,
-            ..v1::ReconcileRequest::default()
-        };
-        let compared = self.client.call(|member| {
-            let request = request.clone();
-            async move { member.fleets().reconcile(request).await }
+        let listed = self.client.call(|member| async move {
+            let request = v1::ListFleetsRequest::default();
+            member.fleets().list_fleets(request).await
         });
-        if compared.await?.state_at_ms == 0 {
+        if !listed.await?.awaits_decision {
             return Ok(());
         }
         let held = CliError::failed("the farm is restored, and changes no fleet until you decide");

@@ -211,9 +211,7 @@ impl Ledger {
     }
 
     /// The unknown fleets that an operator has kept, each with its team's present name.
-    pub(crate) fn unknown_fleets(
-        &self,
-    ) -> impl Iterator<Item = (&FleetName, &TeamName, &UnknownFleet)> {
+    pub fn unknown_fleets(&self) -> impl Iterator<Item = (&FleetName, &TeamName, &UnknownFleet)> {
         let all = self.farm().unknown_fleets.iter();
         all.map(|(name, fleet)| (name, self.current_team(&fleet.team), fleet))
     }
