@@ -210,7 +210,7 @@ fn instance_view(name: InstanceName, observation: &InstanceObservation) -> Insta
         name,
         version: version_of(&observation.image),
         state: match observation.phase {
-            // An instance that is being deleted is about to be re-created.
+            // The states are released. The note tells a deletion from a creation.
             ProvisioningPhase::Creating | ProvisioningPhase::Deleting => InstanceState::Creating,
             // It has started, but has no health check result yet.
             ProvisioningPhase::Running if observation.health == ProviderHealth::Initializing => {
@@ -229,11 +229,11 @@ fn instance_view(name: InstanceName, observation: &InstanceObservation) -> Insta
             && !observation.is_serving(),
         direct: observation.direct,
         replaced: observation.replaced,
-        note: observation
-            .rejection
-            .as_ref()
-            .unwrap_or(&observation.note)
-            .clone(),
+        note: match (&observation.rejection, observation.phase) {
+            (Some(rejection), _) => rejection.clone(),
+            (None, ProvisioningPhase::Deleting) => "being deleted".to_owned(),
+            (None, _) => observation.note.clone(),
+        },
         zone: observation.zone.clone(),
         protected: observation.protected.clone(),
         logs: observation.logs.clone(),
@@ -273,6 +273,39 @@ pub(crate) mod tests {
         assert_eq!(at("web-2-0"), web("web-2", "0"));
         assert_eq!(at("api-0"), None);
         assert_eq!(at("web-x"), None);
+    }
+
+    #[test]
+    fn an_instance_that_is_being_deleted_says_so() {
+        let observation = InstanceObservation {
+            set: "web-prod--web".to_owned(),
+            id: "2".to_owned(),
+            etag: String::new(),
+            image: ImageRef {
+                name: "web".to_owned(),
+                version: "4".to_owned(),
+                layers: Vec::new(),
+                base_layers: 0,
+                copy: None,
+            },
+            phase: ProvisioningPhase::Deleting,
+            health: ProviderHealth::Initializing,
+            note: "own init".to_owned(),
+            draining: true,
+            drained: true,
+            connections: 0,
+            requests: None,
+            memory_kills: None,
+            direct: None,
+            replaced: 0,
+            zone: None,
+            protected: None,
+            logs: oast_model::fleet::InstanceLogs::default(),
+            rejection: None,
+            daemon: None,
+        };
+        let view = instance_view(InstanceName::new("web-2").expect("a name"), &observation);
+        assert_eq!((&*view.note, view.may_join), ("being deleted", false));
     }
 
     #[test]

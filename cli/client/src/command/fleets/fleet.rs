@@ -513,8 +513,7 @@ fn format_fleet_details(fleet: &json::Fleet, rollback: &str, retry: Option<Strin
     }
     let rows = fleet.instances.iter().map(|instance| {
         let health = match (instance.healthy, instance.in_rotation) {
-            _ if instance.state == "creating" => "starting",
-            _ if instance.state == "missing" => "-",
+            _ if ["creating", "missing"].contains(&instance.state.as_str()) => "-",
             (true, true) => "healthy",
             // Its services may be stopped.
             (true, false) => "drained",
