@@ -25,6 +25,7 @@ mod site;
 
 const PAGE: &str = "docs/tutorial/azure.md";
 const UP: &str = "oast azure up --yes --postgres";
+const WITHOUT_APP: &str = "sed -i '/^app:/,/^[a-z]/{/^app:/d;/^ /d}' oast.yaml";
 const STARTED: &str = "systemctl show -P InvocationID oast-coordinator";
 const PEOPLE: &str =
     "oast/providers/Microsoft.Network/networkSecurityGroups/oast-members/securityRules/people";
@@ -215,11 +216,22 @@ fn a_version_that_fails_its_check_gets_no_request(site: &AzureSite, host: &str) 
     let script = format!(
         "sed -i 's/send_response(200)/send_response(500)/' server.py; git commit -qam Broken; git push -q
         timeout 600 sh -c 'until oast fleet logs shop-prod --release shop:2 | grep -q \" 500 \"; do sleep 1; done'
-        for _ in $(seq 12); do curl -fsS https://{host}/; done
-        oast rollout abort shop-prod --yes
-        timeout 600 sh -c 'until oast status shop-prod | grep -q \"was rolled back\"; do sleep 1; done'"
+        for _ in $(seq 12); do curl -fsS https://{host}/; done"
     );
-    site.run_in("shop", &script).map(drop)
+    site.run_in("shop", &script)?;
+    // During a rollout, it is not known that every instance has the daemon.
+    let again = format!("{WITHOUT_APP}; {UP}; git checkout oast.yaml; {UP}");
+    let said = site.run_in("shop", &again)?;
+    ensure!(said.contains("repeat this command once all"), "{said}");
+    ensure!(by_hand::read_probe(site)?[0] == "Tcp");
+    let script = format!(
+        "oast rollout abort shop-prod --yes
+        timeout 600 sh -c 'until oast status shop-prod | grep -q \"was rolled back\"; do sleep 1; done'
+        timeout 600 sh -c 'while {UP} 2>&1 | grep \"repeat this command\"; do sleep 1; done'"
+    );
+    site.run_in("shop", &script)?;
+    ensure!(by_hand::read_probe(site)?[0] == "Http");
+    Ok(())
 }
 
 fn a_second_run_changes_nothing(site: &AzureSite) -> Result<()> {
@@ -231,8 +243,9 @@ fn a_second_run_changes_nothing(site: &AzureSite) -> Result<()> {
         Ok([copy, site.hosts.on("m1", STARTED)?])
     };
     let before = state()?;
-    let said = site.run_in("shop", "oast azure up --postgres")?;
+    let said = site.run_in("shop", "GIT_SSL_CAINFO=/other.pem oast azure up --postgres")?;
     ensure!(!said.contains("Deploying") && state()? == before, "{said}");
+    ensure!(said.contains("warning: GIT_SSL_CAINFO hides"), "{said}");
     site.run_in(
         "shop",
         "! grep -F \"$(grep -oP 'token = \"\\K[^\"]+' ~/.config/oast/config.toml)\" -r .git",

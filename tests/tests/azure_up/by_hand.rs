@@ -6,7 +6,7 @@ use oast_tests::ports::Ports;
 use serde_json::{Value, json};
 
 use super::site::{AzureSite, CALLER, SUBSCRIPTION};
-use super::{PEOPLE, UP, as_someone_else, of_type, provide_site, published, restore};
+use super::{PEOPLE, UP, WITHOUT_APP, as_someone_else, of_type, provide_site, published, restore};
 use crate::install::fails;
 
 const NETWORK: &str = "2023-09-01";
@@ -210,24 +210,29 @@ fn a_push_that_is_refused_halfway_tells_why(site: &AzureSite) -> Result<()> {
     refuses(site, "blog", push, &["exceeds maximum allowed size"])
 }
 
+/// The protocol, port and path of the probe of `shop`.
+pub(super) fn read_probe(site: &AzureSite) -> Result<Value> {
+    let all = of_type(site, BALANCER)?;
+    let mut ids = all.iter().filter_map(|one| one["id"].as_str());
+    let id = ids
+        .find(|id| id.contains("/shop-"))
+        .context("the load balancer")?;
+    let path = format!("{id}?api-version={NETWORK}");
+    let body = as_someone_else(site, Method::Get, &path, &Value::Null)?;
+    let probe = &body["properties"]["probes"][0]["properties"];
+    Ok(json!([
+        probe["protocol"],
+        probe["port"],
+        probe["requestPath"]
+    ]))
+}
+
 fn the_probe_follows_the_pipeline(site: &AzureSite) -> Result<()> {
-    let probe = || -> Result<Value> {
-        let all = of_type(site, BALANCER)?;
-        let mut ids = all.iter().filter_map(|one| one["id"].as_str());
-        let id = ids
-            .find(|id| id.contains("/shop-"))
-            .context("the load balancer")?;
-        let body = ask(site, Method::Get, id, NETWORK, &Value::Null)?;
-        let probe = &body["properties"]["probes"][0]["properties"];
-        Ok(json!([
-            probe["protocol"],
-            probe["port"],
-            probe["requestPath"]
-        ]))
-    };
-    let without_app =
-        "cp oast.yaml /root/whole.yaml; sed -i '/^app:/,/^[a-z]/{/^app:/d;/^ /d}' oast.yaml";
-    site.run_in("shop", without_app)?;
+    let probe = || read_probe(site);
+    site.run_in(
+        "shop",
+        &format!("cp oast.yaml /root/whole.yaml; {WITHOUT_APP}"),
+    )?;
     refuses(
         site,
         "shop",
@@ -313,7 +318,10 @@ fn a_kept_database_stays_as_it_is(site: &AzureSite) -> Result<()> {
         &["locks out", "add --yes"],
     )?;
     let said = site.run_in("shop", &format!("{UP}; oast secret list --fleet shop-prod"))?;
-    ensure!(said.contains("new password"), "{said}");
+    ensure!(
+        said.contains("new password") && said.contains("until you push a new commit"),
+        "{said}"
+    );
     let (password, after) = read()?;
     ensure!(after == before && password != old_password, "{after}");
     let address = &of_type(site, &format!("{SERVER}/firewallRules"))?[0]["properties"];

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use oast_azure_sim::wire::http::Method;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::by_hand::{ask, in_groups, refuses};
 use super::site::AzureSite;
@@ -94,6 +94,11 @@ pub(super) fn one_machine_outlasts_each_loss(site: &AzureSite) -> Result<()> {
     for _ in 0..2 {
         refuses(site, "shop", UP, &["oast operator reconcile"])?;
     }
+    let status = site.run_in("shop", "oast status")?;
+    ensure!(
+        status.contains("is on hold") && !status.contains("push it"),
+        "{status}"
+    );
     finish(site)
 }
 
@@ -113,6 +118,11 @@ pub(super) fn three_members_outlast_each_loss(site: &AzureSite) -> Result<()> {
     set_secret(site, "later")?;
     delete_machine(site, "worker-1", "w1")?;
     site.hosts.on("w1", "rm -rf /var/lib/oast/worker")?;
+    let larger = json!({"properties": {"hardwareProfile": {"vmSize": "Standard_D4s_v5"}}});
+    let third = in_groups(&format!("{MACHINES}/oast-member-3"));
+    ask(site, Method::Patch, &third, "2024-07-01", &larger)?;
+    let planned = ["oast-member-3 from Standard_D4s_v5 to", "add --yes"];
+    refuses(site, "shop", "oast azure up", &planned)?;
     a_member_returns_with_its_disk(site, "member-2", "m2")?;
     let peers = site.run_in("shop", "oast operator raft list-peers")?;
     ensure!(peers.matches("voter").count() == 3, "{peers}");

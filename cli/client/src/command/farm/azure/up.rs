@@ -115,7 +115,9 @@ pub(super) async fn run(
     service.create_resources(&ready.client, &stored).await?;
     let database = ServiceDatabase::of(&layout, &service);
     // The plan of a new farm has said so.
-    if wanted.postgres && !farm.is_new && database.loses_password(azure, &ready).await? {
+    let locks_out =
+        wanted.postgres && !farm.is_new && database.loses_password(azure, &ready).await?;
+    if locks_out {
         print_note(
             "The fleet lacks the secret of its database. A new password locks out all that use the old one, until a rollout replaces them.",
         );
@@ -147,6 +149,11 @@ pub(super) async fn run(
         "Copy {} to a safe place: a restore or an upgrade needs it.\n`{push}` deploys a commit, and `oast watch` follows it.",
         farm.keys().folder.display()
     ));
+    if locks_out {
+        print_note(
+            "warning: running instances cannot connect to the database until you push a new commit",
+        );
+    }
     Ok(ProcessExit::Ok)
 }
 
