@@ -315,6 +315,29 @@ fn rules(report: &LintReport, severity: LintSeverity) -> Vec<(&'static str, Stri
 }
 
 #[test]
+fn a_kernel_without_the_driver_of_a_virtual_function_gets_a_warning() {
+    if !have_program("debugfs") {
+        return;
+    }
+    let f = Fixture::new();
+    f.base();
+    good(&f);
+    let modules = "base/usr/lib/modules/6.1.0-10/modules.dep";
+    let text = fs::read_to_string(f.root.join(modules)).unwrap();
+    f.write(modules, text.replace("kernel/mana.ko:\n", ""));
+    let disk = f.root.join("disk.raw");
+    let (layers, purpose) = ([f.layer("base")], DiskPurpose::Image);
+    build_disk(&layers, &f.tools(), &options(), purpose, &disk).unwrap();
+    let reader = DiskReader::open(&disk).unwrap();
+    let report = lint_for_azure(&reader, UploadMethod::Exported, None);
+    let [finding] = &report.findings[..] else {
+        panic!("{:?}", report.findings)
+    };
+    assert_eq!(finding.severity, LintSeverity::Warning);
+    assert!(format!("{finding:?}").contains("it lacks mana, so"));
+}
+
+#[test]
 fn an_image_that_azure_takes_has_no_finding_as_a_vhd_and_one_as_a_raw_disk() {
     if !have_program("debugfs") {
         return;
