@@ -18,7 +18,9 @@ use serde_json::{Value, json};
 use super::{InstallMedia, fails};
 
 const MEMBERS: [&str; 3] = ["m1", "m2", "m3"];
-const CLOUD_INIT: &str = "cloud-init init && cloud-init modules --mode final";
+/// The stages of a boot. Recent versions look for the seed folder only in the first.
+const CLOUD_INIT: &str =
+    "cloud-init init --local && cloud-init init && cloud-init modules --mode final";
 const META_DATA: &str = "instance-id: test\n";
 
 fn azure_file(name: &str) -> PathBuf {
