@@ -19,7 +19,7 @@ mod adoption;
 mod checks;
 mod example;
 mod log_errors;
-mod logs;
+pub mod logs;
 mod provisioning;
 mod rejections;
 mod reorganize;

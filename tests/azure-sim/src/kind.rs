@@ -29,6 +29,8 @@ pub enum Kind {
     Instance,
     /// A managed Run Command of a machine.
     Command,
+    /// A managed Run Command of a scale set's instance.
+    InstanceCommand,
     /// An extension of a machine.
     Extension,
     /// A data collection rule.
@@ -83,6 +85,9 @@ impl Kind {
             ("microsoft.compute", "virtualmachinescalesets") => Kind::Set,
             ("microsoft.compute", "virtualmachinescalesets/virtualmachines") => Kind::Instance,
             ("microsoft.compute", "virtualmachines/runcommands") => Kind::Command,
+            ("microsoft.compute", "virtualmachinescalesets/virtualmachines/runcommands") => {
+                Kind::InstanceCommand
+            }
             ("microsoft.compute", "virtualmachines/extensions") => Kind::Extension,
             ("microsoft.insights", "datacollectionrules") => Kind::Rule,
             // An association is a resource of another provider, below the one that it applies to.
@@ -123,6 +128,9 @@ impl Kind {
             Kind::Set => "Microsoft.Compute/virtualMachineScaleSets",
             Kind::Instance => "Microsoft.Compute/virtualMachineScaleSets/virtualMachines",
             Kind::Command => "Microsoft.Compute/virtualMachines/runCommands",
+            Kind::InstanceCommand => {
+                "Microsoft.Compute/virtualMachineScaleSets/virtualMachines/runCommands"
+            }
             Kind::Extension => "Microsoft.Compute/virtualMachines/extensions",
             Kind::Rule => "Microsoft.Insights/dataCollectionRules",
             Kind::Association => "Microsoft.Insights/dataCollectionRuleAssociations",
@@ -155,6 +163,7 @@ impl Kind {
             Kind::Set => "virtualmachinescalesets",
             Kind::Instance => "virtualmachinescalesets/virtualmachines",
             Kind::Command => "virtualmachines/runcommands",
+            Kind::InstanceCommand => "virtualmachinescalesets/virtualmachines/runcommands",
             Kind::Extension => "virtualmachines/extensions",
             // Bodies of non-Compute types are accepted without validation.
             Kind::Any

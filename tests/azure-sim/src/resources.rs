@@ -45,7 +45,7 @@ pub use monitor::monitored;
 pub use network::{page, request};
 pub use read::{list, show};
 pub(crate) use running::running_machine;
-pub use running::{RunningMachine, running_machines, save_os_disk};
+pub use running::{running_machines, save_os_disk};
 
 /// The rules of one resource type. The default methods suit most types.
 pub(crate) trait Rules: Sync {
@@ -127,7 +127,7 @@ fn rules(kind: Kind) -> &'static dyn Rules {
         Kind::Machine => &machine::Machines,
         Kind::Set => &set::Sets,
         Kind::Instance => &set::Instances,
-        Kind::Command => &machine::Commands,
+        Kind::Command | Kind::InstanceCommand => &machine::Commands,
         Kind::Extension => &machine::Extensions,
         Kind::Rule => &monitor::CollectionRules,
         Kind::Association => &monitor::Associations,

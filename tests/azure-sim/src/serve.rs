@@ -25,8 +25,9 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio_rustls::TlsAcceptor;
 
 use crate::metadata::{CALLER, WALL_CLOCK};
-use crate::resources::{RunningMachine, running_machines};
+use crate::resources::running_machines;
 use crate::services::attestation::pem;
+use crate::state::RunningMachine;
 use crate::wire::http::{Answer, Content, Method, Reply, Request};
 use crate::world::{Settings, World};
 

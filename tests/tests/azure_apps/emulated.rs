@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use oast_azure_sim::resources::{RunningMachine, save_os_disk};
+use oast_azure_sim::resources::save_os_disk;
 use oast_azure_sim::serve::{Sim, metadata_of};
+use oast_azure_sim::state::RunningMachine;
 use oast_guest_protocol::{DAEMON_PORT, HEALTH_PORT};
 use oast_tests::azure::cloud::SUBNET;
 use oast_tests::azure::machines::{METADATA_PORT, follow_machines};

@@ -130,6 +130,7 @@ async fn bake_scripts_run_in_debian_and_leave_it_generalized() {
     let image = guest.run(&GuestScript {
         text: "cat /result; find /var/lib/waagent/* /tmp/note /var/lib/oast-tmp".to_owned(),
         environment: Vec::new(),
+        machine: None,
         layers: vec![0, 1, 3, 4],
         data_disk: None,
     });

@@ -5,7 +5,8 @@ use std::fs;
 
 use oast_azure_farm::AzureComponents;
 use oast_azure_sim::metadata::{CALLER, WALL_CLOCK};
-use oast_azure_sim::resources::{RunningMachine, running_machines};
+use oast_azure_sim::resources::running_machines;
+use oast_azure_sim::state::RunningMachine;
 use oast_azure_sim::wire::http::{Answer, Method, Request};
 use oast_daemon::clock::Clock as _;
 use oast_daemon::secret::Secret;

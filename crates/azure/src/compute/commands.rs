@@ -1,9 +1,12 @@
 //! Managed Run Commands: VM scripts that are named resources, so that a later attempt can check
 //! whether one has started.
 
+use http::Method;
 use oast_daemon::secret::Secret;
 use serde_json::{Value, json};
 
+use super::machines::VERSION;
+use super::models::VirtualMachineRunCommand;
 use super::str_at;
 use crate::call::{ArmCall, ArmName, GroupScope};
 use crate::problem::AzureError;
@@ -26,16 +29,10 @@ pub struct RunCommandScript {
     pub secrets: Vec<(String, Secret<String>)>,
 }
 
-/// Runs a script under a name. Reusing a name runs the script again.
-pub fn run(
-    scope: &GroupScope,
-    machine: &ArmName,
-    name: &ArmName,
-    script: &RunCommandScript,
-) -> Result<ArmCall, AzureError> {
+fn command_model(script: &RunCommandScript) -> Result<VirtualMachineRunCommand, AzureError> {
     let secret =
         |(name, value): &(String, Secret<String>)| json!({"name": name, "value": value.expose()});
-    let command = super::parse_model::<super::models::VirtualMachineRunCommand>(json!({
+    super::parse_model(json!({
         "location": script.location,
         "properties": {
             "source": {"script": script.text},
@@ -44,7 +41,17 @@ pub fn run(
             "treatFailureAsDeploymentFailure": false,
             "protectedParameters": script.secrets.iter().map(secret).collect::<Vec<_>>(),
         },
-    }))?;
+    }))
+}
+
+/// Runs a script under a name. Reusing a name runs the script again.
+pub fn run(
+    scope: &GroupScope,
+    machine: &ArmName,
+    name: &ArmName,
+    script: &RunCommandScript,
+) -> Result<ArmCall, AzureError> {
+    let command = command_model(script)?;
     let call = capture_call(|client| {
         let commands = client.virtual_machine_run_commands_client();
         let GroupScope {
@@ -93,6 +100,37 @@ pub fn delete(
             .delete(&scope.group, machine, name, &scope.subscription)
             .send()
     })
+}
+
+/// As [`run`], by the ID of a VM or of a Uniform set's instance.
+pub fn run_in(
+    machine_id: &str,
+    name: &ArmName,
+    script: &RunCommandScript,
+) -> Result<ArmCall, AzureError> {
+    let target = format!("{machine_id}/runCommands/{name}?{VERSION}");
+    let call = ArmCall::new(Method::PUT, target).with_json(&json!(command_model(script)?));
+    Ok(call.non_idempotent())
+}
+
+/// As [`get`], by such an ID.
+#[must_use]
+pub fn get_in(machine_id: &str, name: &ArmName) -> ArmCall {
+    let target = format!("{machine_id}/runCommands/{name}?{VERSION}&$expand=instanceView");
+    ArmCall::new(Method::GET, target)
+}
+
+/// As [`list`], by such an ID.
+#[must_use]
+pub fn list_in(machine_id: &str) -> ArmCall {
+    ArmCall::new(Method::GET, format!("{machine_id}/runCommands?{VERSION}"))
+}
+
+/// As [`delete`], by such an ID.
+#[must_use]
+pub fn delete_in(machine_id: &str, name: &ArmName) -> ArmCall {
+    let target = format!("{machine_id}/runCommands/{name}?{VERSION}");
+    ArmCall::new(Method::DELETE, target)
 }
 
 /// A script's execution state.

@@ -204,3 +204,17 @@ fn write_common_properties(profile: &mut Value, vm: &VmOptions) {
         disk["diskSizeGB"] = json!(size);
     }
 }
+
+/// Turns Windows Update off in a VM, or in the model of a Uniform set, which has no patch settings.
+#[must_use]
+pub fn without_automatic_updates(call: ArmCall) -> ArmCall {
+    call.edit_json(|body| {
+        let mut settings = json!({"provisionVMAgent": true, "enableAutomaticUpdates": false});
+        let mut machine = &mut body["properties"];
+        match machine.get("virtualMachineProfile") {
+            Some(_) => machine = &mut machine["virtualMachineProfile"],
+            None => settings["patchSettings"] = json!({"patchMode": "Manual"}),
+        }
+        machine["osProfile"]["windowsConfiguration"] = settings;
+    })
+}

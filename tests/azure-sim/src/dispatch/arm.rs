@@ -122,7 +122,13 @@ impl World {
         };
         let resource = match about {
             // Run Commands and extensions use the buckets of their VM.
-            _ if matches!(kind, Some(Kind::Command | Kind::Extension)) => target.parent().id(),
+            _ if matches!(
+                kind,
+                Some(Kind::Command | Kind::InstanceCommand | Kind::Extension)
+            ) =>
+            {
+                target.parent().id()
+            }
             About::One(_) if target.is_open() || is_upgrade(target) => target.parent().id(),
             _ => target.id(),
         };

@@ -6,6 +6,7 @@
 use serde_json::Value;
 
 use super::disk;
+use super::running::running_machine;
 use crate::state::{AgentState, GuestScript, ScriptResult, State};
 use crate::store::{Resource, key};
 use crate::wire::json;
@@ -61,12 +62,35 @@ pub(super) fn execute(
     let script = GuestScript {
         text: json::text(command, "properties.source.script")?.to_owned(),
         environment: parameters.filter_map(variable).collect(),
-        layers: state(world, machine)?.layers.clone(),
+        machine: running_machine(world, machine),
+        layers: layers_of(world, machine),
         data_disk: data_disk(world, machine),
     };
     let result = world.guests.runner.as_mut()?.run(&script);
-    state(world, machine)?.layers.push(result.layer);
+    if let Some(disk) = state(world, machine) {
+        disk.layers = [&script.layers[..], &[result.layer]].concat();
+    }
     Some(result)
+}
+
+/// The changes that scripts have made to a machine's disk, or else to that of its image.
+fn layers_of(world: &World, resource: &Resource) -> Vec<usize> {
+    const SOURCES: [&str; 5] = [
+        "osDisk.managedDisk.id",
+        "imageReference.id",
+        "osDiskImage.source.id",
+        "source.id",
+        "osDisk.snapshot.id",
+    ];
+    if let Some(media) = disk::media(resource) {
+        return media.agent.layers.clone();
+    }
+    let sources = SOURCES.iter().filter_map(|path| {
+        let path = format!("properties.storageProfile.{path}");
+        world.store.by_id(json::text(&resource.body, &path)?)
+    });
+    let mut layers = sources.map(|source| layers_of(world, source));
+    layers.find(|layers| !layers.is_empty()).unwrap_or_default()
 }
 
 fn data_disk(world: &World, machine: &Resource) -> Option<Vec<u8>> {

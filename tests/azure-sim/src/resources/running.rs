@@ -2,32 +2,13 @@
 
 use std::fs::File;
 use std::io;
-use std::net::Ipv4Addr;
 
 use super::provisioning::blob_of;
 use crate::kind::Kind;
-use crate::state::{Power, State};
+use crate::state::{Power, RunningMachine, State};
 use crate::store::{Resource, key};
-use crate::time::Moment;
 use crate::wire::json;
 use crate::world::World;
-
-/// A running VM or scale set instance.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RunningMachine {
-    /// Its resource ID.
-    pub id: String,
-    /// The ID in its attested documents.
-    pub vm_id: String,
-    /// Its private address.
-    pub address: Option<Ipv4Addr>,
-    /// The ID of the image that its OS disk was made from.
-    pub image: String,
-    /// How often it got a new OS disk.
-    pub reimages: u64,
-    /// When it booted.
-    pub booted: Moment,
-}
 
 /// Writes the uploaded bytes from which a machine's OS disk was made, and enlarges the file like that disk.
 ///

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::Ipv4Addr;
 
 use crate::time::Moment;
 
@@ -50,6 +51,23 @@ pub struct Guests {
     pub(crate) given: BTreeMap<String, String>,
 }
 
+/// A running VM or scale set instance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RunningMachine {
+    /// Its resource ID.
+    pub id: String,
+    /// The ID in its attested documents.
+    pub vm_id: String,
+    /// Its private address.
+    pub address: Option<Ipv4Addr>,
+    /// The ID of the image that its OS disk was made from.
+    pub image: String,
+    /// How often it got a new OS disk.
+    pub reimages: u64,
+    /// When it booted.
+    pub booted: Moment,
+}
+
 /// A managed Run Command, as the handler receives it.
 #[derive(Debug)]
 pub struct GuestScript {
@@ -57,6 +75,8 @@ pub struct GuestScript {
     pub text: String,
     /// Named parameters, which become environment variables.
     pub environment: Vec<(String, String)>,
+    /// The machine that runs it.
+    pub machine: Option<RunningMachine>,
     /// The [`ScriptResult::layer`] of each script that has run on this disk, oldest first.
     pub layers: Vec<usize>,
     /// The uploaded content of the first data disk.

@@ -58,7 +58,7 @@ impl World {
             }
         }
         // A Run Command records how long its script takes.
-        if verb != Verb::Delete && call.kind != Kind::Command {
+        if verb != Verb::Delete && !matches!(call.kind, Kind::Command | Kind::InstanceCommand) {
             self.record_work(&key, ms);
         }
         let id = self.dice.guid();

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
+use super::super::running::running_machine;
 use super::super::{Rules, agent, provisioning, tick_at};
 use super::{not_running, vm};
-use crate::kind::Kind;
 use crate::operations::{Operation, Verb};
 use crate::rejections::AzureRejection;
 use crate::state::{Act, Power, Run, State, Tick, Work};
@@ -71,9 +71,9 @@ fn running_parent(world: &World, call: &Call<'_>) -> Result<Resource, Problem> {
     let parent = call.target.parent();
     let machine = world.store.get(&key(&parent.id()));
     let machine = machine.ok_or_else(|| Problem::bad_reference(&parent.id()))?;
-    match vm(machine).map(|vm| vm.power) {
-        Some(Power::Running) => Ok(machine.clone()),
-        _ => Err(Problem::not_allowed(
+    match running_machine(world, machine) {
+        Some(_) => Ok(machine.clone()),
+        None => Err(Problem::not_allowed(
             "Cannot modify extensions in the VM when the VM is not running.",
         )),
     }
@@ -90,7 +90,7 @@ impl Rules for Commands {
         body: &mut Value,
     ) -> Result<State, Problem> {
         let machine = running_parent(world, call)?;
-        let there = world.store.of_kind(&machine.key(), Kind::Command).count();
+        let there = world.store.of_kind(&machine.key(), call.kind).count();
         let full = old.is_none() && there >= COMMANDS_MAX;
         AzureRejection::RunCommandCount.when(full, world, &[&machine.name])?;
         let source = ["script", "scriptUri", "commandId"]
