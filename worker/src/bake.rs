@@ -32,6 +32,7 @@ mod reverts;
 pub mod sbom;
 mod stage;
 pub mod steps;
+pub mod system;
 
 pub use active::{ActiveBake, BakeContext, BakeRequest};
 pub use reuse::InFlightLayers;

@@ -19,15 +19,17 @@ use oast_daemon::clock::{Clock, with_timeout};
 use oast_http::InstanceProbe;
 use oast_local_cloud::backend::Dial;
 use oast_local_cloud::examine::of_loopback_port;
-use oast_model::pipeline::{HttpCheck, ImageCheck};
+use oast_model::pipeline::{HttpCheck, ImageCheck, OsFamily};
 use tokio::net::TcpStream;
 
 use crate::fleets::fleet::probe_options;
 use crate::fleets::probe;
+use crate::windows::checks;
 
 mod app;
 mod failed_units;
 mod units;
+mod windows;
 
 pub use app::start_app;
 pub use failed_units::{AllowedFailures, require_no_failed_units};
@@ -70,9 +72,14 @@ pub struct GuestOutput {
 
 /// A way to run commands as root in a machine.
 pub trait GuestShell: fmt::Debug + Send + Sync + 'static {
-    /// Runs `command` with `/bin/sh`. An error means that the machine is not reachable (yet), not
-    /// that the command failed. Dropping the future abandons the command.
+    /// Runs `command` with `/bin/sh`, or with PowerShell on Windows. An error means that the machine
+    /// is not reachable (yet), not that the command failed. Dropping the future abandons the command.
     fn run<'a>(&'a self, command: &'a str) -> BoxFuture<'a, Result<GuestOutput, String>>;
+
+    /// The machine's system. A worker can boot only Linux itself.
+    fn os(&self) -> OsFamily {
+        OsFamily::Linux
+    }
 }
 
 /// A machine that is checked.
@@ -278,13 +285,21 @@ fn is_in_guest(check: &ImageCheck) -> bool {
     )
 }
 
-/// Whether boot has finished. This is always true for a machine without systemd.
+/// Whether boot has finished. This is always true for Linux without systemd. Windows starts some
+/// services minutes later, so its checks get their whole time.
 async fn has_settled(clock: &dyn Clock, machine: &CheckTarget, left: Duration) -> bool {
-    reports_finished_boot(clock, machine, SYSTEM_STATE, left).await
+    match machine.shell.os() {
+        OsFamily::Linux => reports_finished_boot(clock, machine, SYSTEM_STATE, left).await,
+        OsFamily::Windows => false,
+    }
 }
 
 /// Returns whether boot has finished within `limit`.
 async fn wait_for_boot(clock: &dyn Clock, machine: &CheckTarget, limit: Duration) -> bool {
+    // Azure has waited until Windows finished its set-up.
+    if machine.shell.os() == OsFamily::Windows {
+        return true;
+    }
     let end = clock.monotonic() + limit;
     let left = || end.saturating_sub(clock.monotonic());
     while !left().is_zero() {
@@ -312,6 +327,10 @@ async fn reports_finished_boot(
 }
 
 async fn try_check(clock: &dyn Clock, machine: &CheckTarget, check: &ImageCheck) -> CheckResult {
+    let run = async |linux: String, windows: String| match machine.shell.os() {
+        OsFamily::Linux => machine.shell.run(&linux).await,
+        OsFamily::Windows => machine.shell.run(&windows).await,
+    };
     match check {
         ImageCheck::Http(http) => check_http_page(clock, machine, http).await,
         ImageCheck::Tcp { port } => match connect_to_port(clock, machine, *port).await {
@@ -322,14 +341,16 @@ async fn try_check(clock: &dyn Clock, machine: &CheckTarget, check: &ImageCheck)
             Ok(_) => CheckResult::Wrong("the port is open".to_owned()),
             Err(_) => CheckResult::Good("closed".to_owned()),
         },
-        ImageCheck::Command(command) => match machine.shell.run(command).await {
-            Ok(GuestOutput { status: 0, .. }) => CheckResult::Good("exit code 0".to_owned()),
-            Ok(ran) => CheckResult::NotYet(describe_exit(&ran)),
-            Err(said) => CheckResult::NotYet(said),
-        },
+        ImageCheck::Command(command) => {
+            match run(command.clone(), checks::command_script(command)).await {
+                Ok(GuestOutput { status: 0, .. }) => CheckResult::Good("exit code 0".to_owned()),
+                Ok(ran) => CheckResult::NotYet(describe_exit(&ran)),
+                Err(said) => CheckResult::NotYet(said),
+            }
+        }
         ImageCheck::SystemdUnit(unit) => {
             let command = format!("systemctl is-active -- {}", shell_quote(unit));
-            match machine.shell.run(&command).await {
+            match run(command, checks::service_script(unit)).await {
                 Ok(GuestOutput { status: 0, .. }) => CheckResult::Good("active".to_owned()),
                 Ok(ran) if ran.output.trim() == "failed" => {
                     CheckResult::Wrong(format!("{FAILED}{}", last_log_lines(machine, unit).await))
@@ -339,11 +360,9 @@ async fn try_check(clock: &dyn Clock, machine: &CheckTarget, check: &ImageCheck)
             }
         }
         ImageCheck::File { path, contains } => {
-            match machine
-                .shell
-                .run(&file_check_command(path, contains.as_deref()))
-                .await
-            {
+            let contains = contains.as_deref();
+            let command = file_check_command(path, contains);
+            match run(command, checks::file_script(path, contains)).await {
                 Ok(GuestOutput { status: 0, .. }) => CheckResult::Good("there".to_owned()),
                 Ok(ran) => CheckResult::NotYet(ran.output.trim().to_owned()),
                 Err(said) => CheckResult::NotYet(said),

@@ -46,6 +46,7 @@ pub mod store_folder;
 pub mod store_probe;
 pub mod test;
 pub mod vm;
+pub mod windows;
 
 pub use config::WorkerConfig;
 pub use process::{AzureServices, FarmAccess, OpenAzure, WorkerError, run_until_shutdown};

@@ -26,6 +26,7 @@ use oast_model::task::{CommitSummary, RolloutConcern, RunOrigin, SourceOutput};
 use std::collections::BTreeMap;
 
 use crate::bake::steps::ansible::CONFIG_BYTES_MAX;
+use crate::bake::system::require_system_support;
 use crate::fleets::probe::PrometheusServer;
 use crate::runner::{AttemptError, TaskAttempt};
 use dockerfile::CommitDockerfiles;
@@ -139,6 +140,7 @@ impl SourceExecutor {
         self.inject(attempt, &mut pipeline)?;
         self.prepare_for_boot(attempt, &mut pipeline);
         expand_app(&mut pipeline);
+        require_system_support(pipeline.system_findings(), drop)?;
         attempt.log.engine(
             0,
             format!(

@@ -26,6 +26,7 @@ use oast_model::bake::BakedImage;
 use oast_model::pipeline::{AzureImage, AzureImageId};
 use oast_registry::RegistryCredentials;
 use oast_worker::bake::cloud::CloudBaker;
+use oast_worker::bake::system::require_system_support;
 use oast_worker::bake::{ActiveBake, BakeContext, BakeRequest, driver};
 use oast_worker::runner::{AttemptError, TaskAttempt};
 use tracing::warn;
@@ -152,6 +153,8 @@ impl CloudBaker for AzureBaker {
         let bake = ActiveBake::open(bake_context, attempt, request).await?;
         let baker = self.with_options(&request.bake.azure);
         let base = baker.find_base(&bake)?;
+        let warn = |line: String| attempt.log.engine(0, line);
+        require_system_support(request.bake.system_findings(Some(base.os)), warn)?;
         let machine = request.bake.machine.as_ref();
         let sizes = machine.map(|machine| machine.sizes.clone());
         let disk = request.bake.disk.size;

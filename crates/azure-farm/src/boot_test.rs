@@ -28,9 +28,14 @@ struct RunCommandShell {
     machine: ArmName,
     kept: RetainedCommands,
     count: AtomicU32,
+    os: OsFamily,
 }
 
 impl GuestShell for RunCommandShell {
+    fn os(&self) -> OsFamily {
+        self.os
+    }
+
     fn run<'a>(&'a self, command: &'a str) -> BoxFuture<'a, Result<GuestOutput, String>> {
         let number = self.count.fetch_add(1, Ordering::Relaxed);
         Box::pin(async move {
@@ -92,7 +97,7 @@ pub(crate) async fn run_tests(
     bench.ensure_running(&from).await?;
     let name = bench.machine().cloned();
     let name = name.ok_or_else(|| AttemptError::errored("the new VM is gone"))?;
-    let result = run_checks(bakes, attempt, &name, tests).await;
+    let result = run_checks(bakes, attempt, (&name, os), tests).await;
     if result.is_err() {
         bench.log_serial_console(&name).await;
     }
@@ -102,7 +107,7 @@ pub(crate) async fn run_tests(
 async fn run_checks(
     bakes: &AzureBaker,
     attempt: &TaskAttempt,
-    name: &ArmName,
+    (name, os): (&ArmName, OsFamily),
     tests: &[BootTest],
 ) -> Result<(), AttemptError> {
     let machine = CheckTarget {
@@ -112,6 +117,7 @@ async fn run_checks(
             machine: name.clone(),
             kept: RetainedCommands::default(),
             count: AtomicU32::new(0),
+            os,
         }),
     };
     for (index, test) in tests.iter().enumerate() {

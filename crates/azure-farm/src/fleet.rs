@@ -7,6 +7,7 @@
 //! inventory    polls the whole resource group, for all observers (inventory.rs)
 //! health       HTTP or TCP probes sent directly to the VMs (health.rs)
 //! guest daemon its identity is in user data (user_data.rs); Azure attests its VM (proof.rs)
+//! Windows      has no daemon, and gets its scripts as Run Commands (run_command.rs)
 //! quota        how many more VMs the subscription allows (quota.rs)
 //! log agent    Azure Monitor Agent and its rule, for `azure.logs` (log_agent.rs)
 //! ```
@@ -52,6 +53,7 @@ mod record;
 mod rejections;
 mod replacement;
 pub(crate) mod router;
+mod run_command;
 mod uniform;
 mod user_data;
 mod vm_model;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use oast_model::azure::rules::RESOURCE_TAGS_MAX;
+use oast_model::pipeline::OsFamily;
 use oast_worker::fleets::fleet::{EXECUTION_TAG, OWNER_TAG};
 use serde_json::Value;
 
@@ -53,6 +54,12 @@ impl FarmOwner {
 
 /// The tag with the default size of a scale set's OS disks in GiB. Sets of earlier versions lack it.
 pub(crate) const OS_DISK: &str = "oast-os-disk";
+
+/// Whether Windows Update is off in the VMs of a set with these tags. Sets of earlier versions and
+/// adopted ones keep Azure's default, because their owners may rely on it.
+pub(crate) fn takes_no_updates(os: OsFamily, tags: &BTreeMap<String, String>) -> bool {
+    os == OsFamily::Windows && tags.contains_key(OS_DISK)
+}
 
 /// Drops the optional tags from a scale set that needs all of its tags for something else.
 pub(crate) fn make_room(tags: &mut BTreeMap<String, String>) {

@@ -116,6 +116,9 @@ pub struct ImportedLayout {
 impl LayerRecord {
     /// The name in `parts` of the rule by which the step's sources were dated.
     pub const DATES_PART: &str = "file dates";
+    /// The name of the rules by which a Windows step was judged. Without them, it may have failed or
+    /// done nothing.
+    pub const WINDOWS_PART: &str = "windows scripts";
 
     /// What all builds of a `copy` step on one parent have in common, whatever their dates.
     pub fn undated_identity(&self) -> Digest {

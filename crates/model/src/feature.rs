@@ -319,5 +319,7 @@ features! {
         Incidents = "incidents",
         /// `bootDiagnostics: false` is stored, because VMs keep their serial log by default.
         SerialLogs = "serial-logs",
+        /// Windows images have services and commands, and steps for `cmd`.
+        WindowsServices = "windows-services",
     }
 }

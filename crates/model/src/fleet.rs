@@ -350,6 +350,9 @@ pub struct FleetWatch {
     /// The versions whose instances have a guest daemon.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub daemons: Vec<VersionRef>,
+    /// The versions whose instances run Windows.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub windows_versions: Vec<VersionRef>,
     /// The check of each instance, where the provider cannot store it.
     #[serde(default, skip_serializing_if = "crate::azure::is_unset")]
     pub checks: AssignedChecks,

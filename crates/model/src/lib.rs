@@ -48,5 +48,6 @@ pub mod shared;
 pub mod site;
 pub mod source;
 pub mod task;
+pub mod windows;
 
 pub use oast_types::{cluster, digest, ids, names, terminal, time, trace, units, vhd};

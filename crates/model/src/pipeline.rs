@@ -43,6 +43,7 @@ mod request_options;
 mod rollout;
 mod stage;
 pub mod step;
+mod system;
 mod test_settings;
 mod trigger;
 
@@ -70,6 +71,7 @@ pub use request_options::RequestOptions;
 pub use rollout::*;
 pub use stage::*;
 pub use step::*;
+pub use system::{SystemFinding, WindowsShell};
 pub use test_settings::*;
 pub use trigger::*;
 

@@ -36,7 +36,7 @@ pub struct ReleaseSettings {
     pub services: Vec<String>,
     /// The version of each secret whose value comes with the lease.
     pub secrets: BTreeMap<SecretName, u64>,
-    /// For a version without the guest daemon, the versioned Key Vault URL that replaces each
+    /// For a version without services and commands, the versioned Key Vault URL that replaces each
     /// secret's value.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub references: BTreeMap<SecretName, String>,
@@ -193,6 +193,8 @@ pub enum SettingsMismatch {
     Blocked(RolloutId),
     /// An Azure instance would need this many bytes of user data.
     UserData(usize),
+    /// Windows cannot hold the settings, for this reason.
+    Windows(String),
 }
 
 impl fmt::Display for SettingsProblem {
@@ -230,7 +232,7 @@ impl fmt::Display for SettingsProblem {
             ),
             SettingsMismatch::StoredSecret(name) => write!(
                 f,
-                "{version} has no guest daemon, so its instances cannot receive the value of secret `{name}`: store it in the team's key vault with the tag `oast-fleet={fleet}` so that they receive its URL instead"
+                "{version} has no services, so its instances cannot receive the value of secret `{name}`: declare `app.services`, or store it in the team's key vault with the tag `oast-fleet={fleet}` so that they receive its URL instead"
             ),
             SettingsMismatch::TooLarge => write!(
                 f,
@@ -240,6 +242,10 @@ impl fmt::Display for SettingsProblem {
             SettingsMismatch::UserData(size) => write!(
                 f,
                 "instances of {version} in fleet `{fleet}` would need up to {size} bytes of user data, but Azure allows only {USER_DATA_MAX}: shorten `azure.userData`, or the `settings` of a Windows fleet"
+            ),
+            SettingsMismatch::Windows(why) => write!(
+                f,
+                "{version} runs Windows, where the settings of fleet `{fleet}` do not fit: {why}"
             ),
             SettingsMismatch::Blocked(rollout) => write!(
                 f,

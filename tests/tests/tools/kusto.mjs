@@ -25,7 +25,9 @@ const AZURE_TABLES = {
 // What the worker reads from each row of a gate's query, and of that for a fleet's lines.
 const GATE_COLUMNS = "Resource:string, Minutes:long, ErrorCount:long, SilentSeconds:long";
 const LINE_COLUMNS = "Micros:long, Instance:string, Version:string, ProcessName:string, IsError:bool, Text:string";
-const workerColumns = (path) => (path.includes("/gate") ? GATE_COLUMNS : path.includes("/fleet-logs") ? LINE_COLUMNS : undefined);
+const WINDOWS_COLUMNS = `${LINE_COLUMNS.replace("ProcessName", "Origin")}, ArrivedMicros:long`;
+const COLUMNS = [["/gate", GATE_COLUMNS], ["/fleet-logs", LINE_COLUMNS], ["/windows-logs", WINDOWS_COLUMNS]];
+const workerColumns = (path) => COLUMNS.find(([part]) => path.includes(part))?.[1];
 
 const template = JSON.parse(readFileSync(templatePath, "utf8"));
 const read = (path) => readFileSync(join(root, path), "utf8");

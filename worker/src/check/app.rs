@@ -10,9 +10,9 @@ use oast_guest_protocol::app::ImageService;
 use oast_guest_protocol::cause::error_line;
 use oast_guest_protocol::layout::DAEMON_PATH;
 use oast_guest_protocol::{GuestCheck, GuestFile, GuestRelease, GuestReleaseId, GuestVariable};
-use oast_model::pipeline::{AppSpec, BootTest, ImageCheck, TestSettings};
+use oast_model::pipeline::{AppSpec, BootTest, ImageCheck, OsFamily, TestSettings};
 
-use super::{CheckTarget, GuestOutput, check_display_name, shell_quote, wait_for_boot};
+use super::{CheckTarget, GuestOutput, check_display_name, shell_quote, wait_for_boot, windows};
 use crate::runner::AttemptError;
 
 /// The fleet that services see in a test.
@@ -42,30 +42,16 @@ pub async fn start_app(
     let Some(app) = &test.setup.app else {
         return Ok(rest);
     };
-    let end = clock.monotonic() + limit;
-    let left = || end.saturating_sub(clock.monotonic());
-    wait_for_boot(clock, machine, BOOT_WAIT.min(limit / 2)).await;
-    let installed = run_with_timeout(clock, machine, &install_command(test), left()).await?;
-    installed
-        .output
-        .lines()
-        .for_each(|line| on_progress(line.to_owned()));
-    if installed.status != 0 {
-        let reason = match test.setup.before.is_empty() {
-            true => "the guest daemon did not accept the test's settings",
-            false => "a `before` command failed in the boot test",
-        };
-        return Err(daemon_failure(reason, &installed));
-    }
     let missing = test.setup.missing_settings(app).join(", ");
-    let patience = match missing.is_empty() {
-        true => left(),
-        false => INCOMPLETE_WAIT.min(left() / 2),
+    let started = match machine.shell.os() {
+        OsFamily::Linux => {
+            let is_complete = missing.is_empty();
+            start_daemon(clock, machine, (test, is_complete), limit, &mut on_progress).await?
+        }
+        OsFamily::Windows => {
+            windows::start_services(clock, machine, (test, app), limit, &mut on_progress).await?
+        }
     };
-    // The daemon's own report is better than a timeout, so it must come first.
-    let seconds = patience.as_secs().saturating_sub(1).max(1);
-    let wait = format!("{DAEMON_PATH} wait {seconds}");
-    let started = run_with_timeout(clock, machine, &wait, left()).await?;
     let units = unit_names(app);
     if !missing.is_empty() {
         rest.allow_failed_units.extend(units.iter().cloned());
@@ -94,7 +80,7 @@ pub async fn start_app(
             }
             !is_skipped
         });
-    } else if !units.iter().any(is_allowed) {
+    } else if app.is_for_windows() || !units.iter().any(is_allowed) {
         let reason = "the services of `app` did not start in the boot test";
         return Err(daemon_failure(reason, &started));
     }
@@ -102,7 +88,40 @@ pub async fn start_app(
     Ok(rest)
 }
 
-async fn run_with_timeout(
+/// Runs the commands of `before`, and returns the daemon's result of starting the services.
+async fn start_daemon(
+    clock: &dyn Clock,
+    machine: &CheckTarget,
+    (test, is_complete): (&BootTest, bool),
+    limit: Duration,
+    on_progress: &mut impl FnMut(String),
+) -> Result<GuestOutput, AttemptError> {
+    let end = clock.monotonic() + limit;
+    let left = || end.saturating_sub(clock.monotonic());
+    wait_for_boot(clock, machine, BOOT_WAIT.min(limit / 2)).await;
+    let installed = run_with_timeout(clock, machine, &install_command(test), left()).await?;
+    installed
+        .output
+        .lines()
+        .for_each(|line| on_progress(line.to_owned()));
+    if installed.status != 0 {
+        let reason = match test.setup.before.is_empty() {
+            true => "the guest daemon did not accept the test's settings",
+            false => "a `before` command failed in the boot test",
+        };
+        return Err(daemon_failure(reason, &installed));
+    }
+    let patience = match is_complete {
+        true => left(),
+        false => INCOMPLETE_WAIT.min(left() / 2),
+    };
+    // The daemon's own report is better than a timeout, so it must come first.
+    let seconds = patience.as_secs().saturating_sub(1).max(1);
+    let wait = format!("{DAEMON_PATH} wait {seconds}");
+    run_with_timeout(clock, machine, &wait, left()).await
+}
+
+pub(super) async fn run_with_timeout(
     clock: &dyn Clock,
     machine: &CheckTarget,
     command: &str,
@@ -132,7 +151,7 @@ fn install_command(test: &BootTest) -> String {
     command
 }
 
-fn release_for_test(settings: &TestSettings) -> GuestRelease {
+pub(super) fn release_for_test(settings: &TestSettings) -> GuestRelease {
     let variables = settings.env.iter().map(|(name, value)| GuestVariable {
         name: name.clone(),
         value: value.clone(),
@@ -185,7 +204,7 @@ fn needs_services(check: &ImageCheck, units: &[String]) -> bool {
 }
 
 /// Adds the daemon's own error, which names the service or command and quotes its error line.
-fn daemon_failure(reason: &str, ran: &GuestOutput) -> AttemptError {
+pub(super) fn daemon_failure(reason: &str, ran: &GuestOutput) -> AttemptError {
     let mut lines = ran.output.lines().rev();
     let own = lines.find_map(|line| line.strip_prefix("error: "));
     let reason = match own.map(str::to_owned).or_else(|| error_line(&ran.output)) {

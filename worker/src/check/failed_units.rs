@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use oast_daemon::clock::{Clock, with_timeout};
 use oast_model::pipeline::rules::glob_matches;
-use oast_model::pipeline::{BootIn, BootTest};
+use oast_model::pipeline::{BootIn, BootTest, OsFamily};
 
 use super::{CheckTarget, last_log_lines};
 use crate::runner::{AttemptError, TaskAttempt};
@@ -111,6 +111,9 @@ pub async fn require_no_failed_units(
     attempt: &TaskAttempt,
     step: u16,
 ) -> Result<(), AttemptError> {
+    if machine.shell.os() == OsFamily::Windows {
+        return super::windows::require_running_services(clock, machine, allowed.test).await;
+    }
     let warn = |text: String| attempt.log.engine(step, format!("warning: {text}"));
     let units = match find_failed_units(clock, machine, allowed).await {
         Ok(units) if units.is_empty() => return Ok(()),

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use oast_daemon::clock::{Clock, with_timeout};
+use oast_model::pipeline::OsFamily;
 
 use super::{CheckTarget, last_log_lines};
 
@@ -41,6 +42,9 @@ pub(super) async fn failing_units(
     machine: &CheckTarget,
     patience: Duration,
 ) -> Vec<FailingUnit> {
+    if machine.shell.os() == OsFamily::Windows {
+        return Vec::new();
+    }
     match with_timeout(clock, patience, machine.shell.run(ASK)).await {
         Ok(Ok(ran)) => parse_units(&ran.output),
         // The machine may still be starting; the check itself reports what is wrong.

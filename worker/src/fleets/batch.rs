@@ -132,7 +132,7 @@ struct BatchContext<'a> {
     batch: &'a AssignedBatch,
     image: Option<ImageRef>,
     daemons: FleetDaemons,
-    /// What the instances receive, if the image has a daemon.
+    /// What the instances receive, if the image has services or commands.
     release: Option<GuestRelease>,
     /// The identity document of new instances, if the image has a daemon.
     identity: Option<String>,
@@ -267,14 +267,14 @@ impl BatchContext<'_> {
         })
     }
 
-    /// Gathers what instances with a daemon need, before any of them is drained.
+    /// Gathers what instances with services need, before any of them is drained.
     async fn prepare_release(&mut self) -> Result<(), AttemptError> {
         let app = self
             .batch
             .image
             .as_ref()
             .and_then(|image| image.app.as_deref());
-        if !app.is_some_and(AppSpec::has_daemon) {
+        if !app.is_some_and(AppSpec::has_processes) {
             return Ok(());
         }
         let Some(settings) = &self.batch.settings else {
@@ -284,7 +284,7 @@ impl BatchContext<'_> {
         let release = release.map_err(|missing| self.rejected(missing))?;
         self.release = Some(for_fleet(release, &self.batch.fleet));
         let mut tries = 0;
-        while self.identity.is_none() {
+        while self.identity.is_none() && app.is_some_and(AppSpec::has_daemon) {
             self.attempt.lease.permit().await?;
             match self.daemons.identity().await {
                 Ok(identity) => self.identity = Some(identity),
@@ -296,7 +296,7 @@ impl BatchContext<'_> {
         Ok(())
     }
 
-    /// The release as an Azure instance without the daemon reads it from its user data.
+    /// The release as an Azure instance without services reads it from its user data.
     fn public_settings(&self) -> Option<String> {
         let release = self.batch.settings.as_deref();
         let release = release.filter(|_| self.release.is_none())?;

@@ -8,7 +8,8 @@
 //!
 //! The ledger orders the three tasks. Every attempt of each is safe: `execute` neither creates an
 //! instance nor delivers a release, and a daemon starts an operation at most once. A daemon without
-//! a release has lost its memory, and refuses to start anything.
+//! a release has lost its memory, and refuses to start anything. On Windows, scripts keep the
+//! same rules.
 
 mod execute;
 mod instance;
@@ -16,6 +17,7 @@ mod output;
 mod set;
 #[cfg(test)]
 mod tests;
+mod windows;
 
 use std::sync::Arc;
 use std::time::Duration;

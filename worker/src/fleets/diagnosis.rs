@@ -1,7 +1,7 @@
 //! Serves users the logs of the fleets that this worker watches, and runs their commands.
 //!
 //! ```text
-//! user <--member--leader--> Shell call <--this task--> guest daemons
+//! user <--member--leader--> Shell call <--this task--> guest daemons, or Azure for Windows
 //! ```
 //!
 //! The leader has authorized the user, and has recorded a command in the audit log. A call is not a
@@ -10,6 +10,8 @@
 pub(crate) mod exec;
 mod inventory;
 mod logs;
+mod windows_exec;
+mod windows_logs;
 mod workspace;
 
 use std::sync::Arc;
@@ -29,11 +31,11 @@ use tokio::sync::Semaphore;
 use tonic::transport::Channel;
 
 use crate::callback::{LONGEST, LeaderCall};
-use crate::fleets::fleet::version_of;
+use crate::fleets::fleet::{named_instances, version_of};
 use crate::fleets::guest::report::one_line;
 use crate::fleets::guest::{FleetDaemons, GuestCall, GuestError};
 use crate::fleets::observe::FleetObserver;
-use crate::fleets::provider::InstanceObservation;
+use crate::fleets::provider::{FleetProvider, InstanceObservation, ProvisioningPhase};
 use logs::{FleetJournals, JournalSource, JournalStream, LogMerger};
 pub(crate) use logs::{fleet_line, truncate_with_mark};
 
@@ -144,6 +146,21 @@ impl DiagnosisService {
         if !self.knows_instances(&request.fleet).await {
             return Up::Moved(true);
         }
+        if let Some((watch, prefix)) = self.observer.watch_of(&request.fleet)
+            && watch.daemons.is_empty()
+            && !watch.windows_versions.is_empty()
+        {
+            let logs = windows_logs::WindowsLogs {
+                service: self.observer.log_service(),
+                watch: &watch,
+                prefix: &prefix,
+                clock: &*self.clock,
+            };
+            return tokio::select! {
+                last = logs.run(request, &call.to) => last,
+                _ = call.from.message() => Up::Exit(0),
+            };
+        }
         let journals = WatchedJournals {
             observer: &self.observer,
             fleet: &request.fleet,
@@ -167,17 +184,44 @@ impl DiagnosisService {
         if !self.knows_instances(&request.fleet).await {
             return Up::Failed("its worker does not know its state yet: try again".to_owned());
         }
-        let Some((daemons, machine)) =
-            find_running_instance(&self.observer, &request.fleet, &request.instance)
-        else {
-            return Up::Failed("it is not running".to_owned());
+        let (from, to) = (&mut call.from, &call.to);
+        let running = async {
+            if let Some((daemons, machine)) =
+                find_running_instance(&self.observer, &request.fleet, &request.instance)
+            {
+                return exec::run_command(&daemons, &machine, request, from, to).await;
+            }
+            let (provider, machine) = self.find_windows_instance(request).await?;
+            windows_exec::run_program(&**provider, &machine, request, from, to).await
         };
-        let running = exec::run_command(&daemons, &machine, request, &mut call.from, &call.to);
         match with_timeout(&*self.clock, LONGEST, running).await {
             Ok(Ok(code)) => Up::Exit(code),
             Ok(Err(why)) => Up::Failed(one_line(&why)),
             Err(_) => Up::Failed("the command was terminated after eight hours".to_owned()),
         }
+    }
+
+    /// The instance that a request names, if it runs Windows, and its provider.
+    async fn find_windows_instance(
+        &self,
+        request: &v1::ExecRequest,
+    ) -> Result<(&Arc<dyn FleetProvider>, InstanceObservation), String> {
+        let not_running = || "it is not running".to_owned();
+        let watch = self.observer.watch_of(&request.fleet);
+        let watch = watch.filter(|(watch, _)| !watch.windows_versions.is_empty());
+        let (watch, _) = watch.ok_or_else(not_running)?;
+        let provider = self.observer.providers().by_kind(watch.fleet.provider);
+        let provider = provider.ok_or_else(not_running)?;
+        let observation = provider.observe(&request.fleet).await;
+        let observation = observation.map_err(|error| error.to_string())?;
+        let instances = named_instances(&watch.fleet, &observation);
+        let found = instances.into_iter().find(|(name, machine)| {
+            let version = version_of(&machine.image);
+            name.as_str() == request.instance
+                && machine.phase == ProvisioningPhase::Running
+                && version.is_some_and(|version| watch.windows_versions.contains(&version))
+        });
+        Ok((provider, found.ok_or_else(not_running)?.1.clone()))
     }
 }
 

@@ -308,6 +308,39 @@ pub struct OperationTarget {
     pub release_spec: Option<Box<SetSpec>>,
 }
 
+/// A script for an instance without a guest daemon.
+#[derive(Clone, Debug)]
+pub struct InstanceScript {
+    /// What it is for.
+    pub purpose: ScriptPurpose,
+    /// Its source, which the cloud's readers can see.
+    pub text: String,
+    /// Its parameters, which they cannot see.
+    pub protected: Vec<(String, Secret<String>)>,
+    /// The time after which the cloud ends it.
+    pub timeout: Duration,
+}
+
+/// What an [`InstanceScript`] is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScriptPurpose {
+    /// It delivers a release or sets a mode, and supersedes all earlier ones of its kind.
+    Services,
+    /// It runs a command, which nothing may interrupt.
+    Command,
+}
+
+/// How an [`InstanceScript`] ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScriptExit {
+    /// Its exit code.
+    pub code: i64,
+    /// The last 4 KiB of its standard output.
+    pub output: String,
+    /// The last 4 KiB of its standard error.
+    pub error: String,
+}
+
 /// Why a call failed, classified by how the caller can react.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
@@ -462,6 +495,19 @@ pub trait FleetProvider: fmt::Debug + Send + Sync + 'static {
         _instance: &InstanceObservation,
     ) -> Result<Option<String>, ProviderError> {
         Ok(None)
+    }
+
+    /// Runs a script in a Windows instance, and waits for its end. After an error, it may have run.
+    async fn run_script(
+        &self,
+        instance: &InstanceObservation,
+        _script: &InstanceScript,
+    ) -> Result<ScriptExit, ProviderError> {
+        Err(ProviderError {
+            kind: ErrorKind::Permanent,
+            doing: format!("run a script in instance {}", instance.id),
+            reason: "the provider has no Windows instances".to_owned(),
+        })
     }
 
     /// Connects to an instance's guest daemon. The caller limits the time, and trusts nothing on the

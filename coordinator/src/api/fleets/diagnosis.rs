@@ -16,7 +16,6 @@ mod usage;
 
 use oast_ledger::state::{FleetRecord, Ledger};
 use oast_model::fleet::{InstanceView, ObservedFleet, VersionRef};
-use oast_model::pipeline::OsFamily;
 use oast_model::release::{ReleaseRef, SettingsRevision};
 use oast_proto::v1;
 use oast_proto::v1::diagnosis_server::Diagnosis;
@@ -81,6 +80,16 @@ impl Diagnosis for DiagnosisApi {
 impl DiagnosisApi {
     /// The leader's observation of a fleet that has the guest daemon, or will have it soon.
     fn diagnosable(&self, view: &Ledger, fleet: &FleetRecord) -> Result<ObservedFleet, Status> {
+        self.observation_if(view, fleet, &|version| view.has_daemon(version))
+    }
+
+    /// The leader's observation of a fleet that has such a version, or will have it soon.
+    fn observation_if(
+        &self,
+        view: &Ledger,
+        fleet: &FleetRecord,
+        is_served: &dyn Fn(&VersionRef) -> bool,
+    ) -> Result<ObservedFleet, Status> {
         let name = &fleet.spec.name;
         let observation = self.live_state.observation(name);
         let running = observation
@@ -90,7 +99,7 @@ impl DiagnosisApi {
             .filter_map(|instance| instance.version.as_ref())
             .chain(fleet.good.as_ref())
             .chain(fleet.target.as_ref().map(|target| &target.version));
-        if !versions.any(|version| view.has_daemon(version)) {
+        if !versions.any(is_served) {
             return Err(no_daemon(view, fleet));
         }
         let why = match observation {
@@ -118,9 +127,9 @@ fn no_daemon(view: &Ledger, fleet: &FleetRecord) -> Status {
                  `app`"
             )
         }
-        Some(version) if is_windows(view, version) => format!(
-            "fleet `{name}` runs Windows, which has no guest daemon: use `azure.logs` and Azure \
-             Run Command instead"
+        Some(version) if view.is_windows(version) => format!(
+            "fleet `{name}` runs Windows, which has no guest daemon: logs require `azure.logs`, \
+             `exec` requires `app.services`, and usage is in the table `Perf` of Log Analytics"
         ),
         Some(version) => format!(
             "fleet `{name}` runs {version}, which has no guest daemon: declare `app.services` in its pipeline and roll out the result"
@@ -129,13 +138,7 @@ fn no_daemon(view: &Ledger, fleet: &FleetRecord) -> Status {
     status::with_reason(Code::FailedPrecondition, "NO_DAEMON", message)
 }
 
-fn is_windows(view: &Ledger, version: &VersionRef) -> bool {
-    let record = view.versions().get(version);
-    let disk = record.and_then(|record| record.image.azure.as_ref());
-    disk.is_some_and(|disk| disk.os == OsFamily::Windows)
-}
-
-/// The instance that a request names, if it has the guest daemon.
+/// The instance that a request names, if it has the guest daemon or runs Windows.
 fn named_instance<'s>(
     view: &Ledger,
     fleet: &FleetRecord,
@@ -147,8 +150,8 @@ fn named_instance<'s>(
         let names = all().map(|instance| instance.name.as_str());
         return Err(status::not_found_near("instance", name, names));
     };
-    let has_daemon = |version| view.may_have_daemon(fleet, version);
-    if instance.version.as_ref().is_some_and(has_daemon) {
+    let is_served = |version| view.may_have_daemon(fleet, version) || view.is_windows(version);
+    if instance.version.as_ref().is_some_and(is_served) {
         return Ok(instance);
     }
     let message = format!("instance {name} runs a version that has no guest daemon");

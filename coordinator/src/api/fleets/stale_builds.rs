@@ -11,7 +11,9 @@ use oast_ledger::state::Ledger;
 use oast_model::resource::ProviderKind;
 use oast_proto::v1;
 
-use self::upgrade_steps::{is_old_build, rollout_steps, unlimited_fleet_step, upgrade_steps};
+use self::upgrade_steps::{
+    is_old_build, rollout_steps, unlimited_fleet_step, upgrade_steps, windows_step,
+};
 use crate::api::ResourcesApi;
 
 mod upgrade_steps;
@@ -55,6 +57,10 @@ impl ResourcesApi {
                 ));
             }
             let mut steps = upgrade_steps(&parts, version.app.as_deref());
+            if view.is_windows(&version.version) {
+                let own = parts.get(..version.image.layers.len());
+                steps.extend(windows_step(own.unwrap_or(&parts)));
+            }
             if let Some(fleet) = fleet.filter(|_| is_old_build(&parts)) {
                 let own = fleet.spec.rollout.iter().flat_map(|policy| &policy.gates);
                 steps.extend(rollout_steps(

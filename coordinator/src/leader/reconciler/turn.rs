@@ -277,6 +277,8 @@ impl LeaderReconciler {
                     farm: view.farm().id.clone(),
                     owner: Some(view.fleet_owner(&fleet.spec)),
                     daemons: view.daemon_versions(fleet, self.term_state.observation(name)),
+                    windows_versions: view
+                        .windows_versions(fleet, self.term_state.observation(name)),
                 });
             }
         }

@@ -21,6 +21,9 @@ use super::{AzureBaker, options};
 /// Polling interval while another worker builds a layer, which takes a minute or more.
 const CLAIM_PAUSE: Duration = Duration::from_secs(2);
 
+/// The input of a layer that has another layer's snapshot, with that layer's key.
+const SNAPSHOT_KEY: &str = "snapshot of";
+
 /// The VM backend of one attempt.
 pub(super) struct VmBackend<'a> {
     pub(super) baker: &'a AzureBaker,
@@ -75,7 +78,10 @@ impl BakeBackend for VmBackend<'_> {
 
     async fn is_available(&self, layer: &CachedLayer) -> Result<bool, AttemptError> {
         match self.snapshot_of(layer)? {
-            Some(disk) => self.touch_snapshot(layer.key, &disk.snapshot).await,
+            Some(disk) => {
+                let key = self.snapshot_key(layer)?;
+                self.touch_snapshot(key, &disk.snapshot).await
+            }
             None => Ok(true),
         }
     }
@@ -90,6 +96,9 @@ impl BakeBackend for VmBackend<'_> {
     }
 
     async fn run_step(&mut self, index: usize, key: Digest) -> Result<BuiltLayer, AttemptError> {
+        if self.deferred_step() == Some(index) {
+            return self.defer_step(index, key).await;
+        }
         // Upload the files before creating the first VM, which attaches them at creation.
         if !std::mem::replace(&mut self.has_files, true)
             && let Some(archive) = self.archive(index)?
@@ -136,6 +145,35 @@ impl BakeBackend for VmBackend<'_> {
 impl VmBackend<'_> {
     pub(super) fn log_step(&self, step: u16, text: impl AsRef<str>) {
         self.bake.attempt.log.engine(step, text);
+    }
+
+    /// The step that runs in the same boot as the generalization: that of `app` on Windows. It follows
+    /// the application's files, so a snapshot of its own would cost every commit a further boot.
+    pub(super) fn deferred_step(&self) -> Option<usize> {
+        let bake = &self.bake.request.bake;
+        let app = bake.app().filter(|app| app.is_for_windows());
+        app.map(|_| bake.steps.len() - 1)
+    }
+
+    /// Stores a layer that has the disk of the one below it.
+    async fn defer_step(&self, index: usize, key: Digest) -> Result<BuiltLayer, AttemptError> {
+        let number = self.bake.label(index).number;
+        self.log_step(number, "it runs when the image is finished");
+        let below = self.finished.last().expect("the base is finished");
+        let owner = (
+            SNAPSHOT_KEY.to_owned(),
+            self.snapshot_key(below)?.to_string(),
+        );
+        self.store_layer(key, self.snapshot_of(below)?, BTreeMap::from([owner]))
+            .await
+    }
+
+    /// The key after which a layer's snapshot is named.
+    fn snapshot_key(&self, layer: &CachedLayer) -> Result<Digest, AttemptError> {
+        let record = manifest::read_record(&self.bake.context.store, layer.manifest);
+        let record = record.map_err(|err| AttemptError::error(&err))?;
+        let other = record.inputs.get(SNAPSHOT_KEY);
+        Ok(other.and_then(|key| key.parse().ok()).unwrap_or(layer.key))
     }
 
     /// The state of the disk after the finished steps.

@@ -7,8 +7,9 @@ use oast_azure::ArmName;
 use oast_azure::blob::{SasUrl, UploadOptions, upload};
 use oast_azure::compute::{disks, options, parse_model};
 use oast_daemon::telemetry::error_chain;
-use oast_model::pipeline::{CopyFiles, CopySource, StepAction};
+use oast_model::pipeline::{CopyFiles, CopySource, OsFamily, StepAction};
 use oast_model::source::tree_path::normal_path;
+use oast_model::windows;
 use oast_worker::bake::steps::copy::{CommitSelection, select_from_commit};
 use oast_worker::runner::AttemptError;
 use serde_json::{Value, json};
@@ -157,7 +158,7 @@ impl VmBackend<'_> {
     pub(super) fn archive(&self, index: usize) -> Result<Option<Vec<u8>>, AttemptError> {
         let selected_files = self.commit_files(index)?;
         let app_files = match self.bake.request.bake.steps.last().map(|step| &step.action) {
-            Some(StepAction::App(app)) => self.bake.app_layer(app)?.files,
+            Some(StepAction::App(app)) if app.has_daemon() => self.bake.app_layer(app)?.files,
             _ => Vec::new(),
         };
         let exports = self.bake.request.stages.exports.range(index..);
@@ -229,9 +230,24 @@ impl VmBackend<'_> {
             let added = archive.append_data(&mut header, path, &file.content[..]);
             added.map_err(|err| AttemptError::errored(format!("pack {}: {err}", file.path)))?;
         }
-        let archive = archive.into_inner();
-        archive
-            .map(Some)
-            .map_err(|err| AttemptError::errored(format!("cannot pack the commit's files: {err}")))
+        let failed = |err| AttemptError::errored(format!("cannot pack the commit's files: {err}"));
+        let archive = archive.into_inner().map_err(failed)?;
+        if self.base.os == OsFamily::Windows {
+            let paths = archived_paths(&archive).map_err(failed)?;
+            windows::check_tree(paths.iter().map(String::as_str)).map_err(|why| {
+                AttemptError::failed(format!(
+                    "{why}: rename the file, or exclude it from the copy"
+                ))
+            })?;
+        }
+        Ok(Some(archive))
     }
+}
+
+fn archived_paths(archive: &[u8]) -> std::io::Result<Vec<String>> {
+    let mut archive = tar::Archive::new(archive);
+    let entries = archive.entries()?;
+    entries
+        .map(|entry| Ok(String::from_utf8_lossy(&entry?.path_bytes()).into_owned()))
+        .collect()
 }

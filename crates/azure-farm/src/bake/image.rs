@@ -58,8 +58,11 @@ impl VmBackend<'_> {
         let source = self.boot_source()?;
         let mut evictions = 0;
         loop {
+            if let Some(index) = self.deferred_step() {
+                self.run_with_retries(index).await?;
+            }
             self.vm.ensure_running(&source).await?;
-            let script = script::generalize_script(self.base.os).to_owned();
+            let script = script::generalize_script(self.base.os);
             let name = format!("generalize-{evictions}");
             let script_result = self
                 .vm

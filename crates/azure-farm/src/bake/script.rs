@@ -1,8 +1,8 @@
-//! Renders a step as a Linux shell script or a PowerShell script.
+//! Renders a step as a Linux shell script. [`oast_worker::windows`] has the scripts for Windows.
 //!
-//! A step finds the files of the commit under [`FILES`] (or [`FILES_WINDOWS`]), unpacked from a
-//! disk that came with the machine, and its secrets as protected parameters, which cannot be read
-//! back. Neither reaches the snapshot: `/run` is in memory, and the Windows directory is removed.
+//! A step finds the files of the commit under [`FILES`], unpacked from a disk that came with the
+//! machine, and its secrets as protected parameters, which cannot be read back. Neither reaches the
+//! snapshot, because `/run` is in memory.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,10 +16,8 @@ use oast_worker::bake::key::{StepEnvironment, last_segment};
 
 use super::stage_copy::STAGE_FILES;
 
-/// Files of the commit, on Linux.
+/// Files of the commit.
 const FILES: &str = "/run/oast/files";
-/// Files of the commit, on Windows.
-const FILES_WINDOWS: &str = r"C:\oast-files";
 /// The directory in the archive with the files of the step of `app`.
 pub(super) const APP_FILES: &str = ".oast-app";
 /// The directory for secrets that are delivered as files, as in the `disk` engine.
@@ -28,11 +26,6 @@ const SECRETS: &str = "/run/secrets";
 /// Quotes a string as one shell word.
 fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
-}
-
-/// Quotes a string as a PowerShell literal.
-fn powershell_quote(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "''"))
 }
 
 /// A heredoc delimiter that does not occur as a line of the text.
@@ -50,14 +43,6 @@ pub(super) fn secret_parameter_name(delivery: &SecretDelivery) -> String {
                 .map(|c| if c.is_ascii_alphanumeric() { c } else { '_' });
             format!("OAST_{}", plain.collect::<String>())
         }
-    }
-}
-
-/// Renders the script of a step that does more than change a setting.
-pub(super) fn render_step(action: &StepAction, state: &StepEnvironment, os: OsFamily) -> String {
-    match os {
-        OsFamily::Linux => linux_script(action, state),
-        OsFamily::Windows => windows_script(action, state),
     }
 }
 
@@ -129,7 +114,8 @@ if [ -d "$from" ]; then as_owner mkdir -p "$to"; as_owner cp -RL "$from/." "$to/
 else as_owner mkdir -p "$(dirname "$to")"; as_owner cp -L "$from" "$to"; fi
 "#;
 
-fn linux_script(action: &StepAction, state: &StepEnvironment) -> String {
+/// Renders the script of a step that does more than change a setting.
+pub(super) fn render_step(action: &StepAction, state: &StepEnvironment) -> String {
     let mut script =
         format!("set -e\nexport DEBIAN_FRONTEND=noninteractive HOME=/root\n{KEEP_TMP}");
     if !action.sources().is_empty() || matches!(action, StepAction::App(_)) {
@@ -343,131 +329,16 @@ fn append_systemd_commands(script: &mut String, units: &SystemdStep) {
     }
 }
 
-fn windows_script(action: &StepAction, state: &StepEnvironment) -> String {
-    let mut script = String::new();
-    if let StepAction::Run(run) = action {
-        // On Windows, Azure passes secrets as script parameters.
-        let names: Vec<String> = run
-            .secrets
-            .iter()
-            .map(|secret| format!("[string]${}", secret_parameter_name(&secret.delivery)))
-            .collect();
-        if !names.is_empty() {
-            let _ = writeln!(script, "param({})", names.join(", "));
-        }
-        for secret in &run.secrets {
-            let name = secret_parameter_name(&secret.delivery);
-            let _ = writeln!(script, "$env:{name} = ${name}");
-        }
-    }
-    script.push_str("$ErrorActionPreference = 'Stop'\n$ProgressPreference = 'SilentlyContinue'\n");
-    if !action.sources().is_empty() {
-        // The disk has no file system: it starts with the archive, which has its own end marker.
-        let _ = write!(
-            script,
-            "$disk = Get-Disk | Where-Object {{ $_.PartitionStyle -eq 'RAW' }} | Sort-Object Number | Select-Object -First 1\n\
-             $raw = [IO.File]::Open(\"\\\\.\\PhysicalDrive$($disk.Number)\", 'Open', 'Read', 'ReadWrite')\n\
-             $tar = [IO.File]::Create(\"$env:TEMP\\oast.tar\")\n\
-             $buffer = New-Object byte[] 1048576; $left = $disk.Size\n\
-             while ($left -gt 0 -and ($count = $raw.Read($buffer, 0, $buffer.Length)) -gt 0) {{ $tar.Write($buffer, 0, $count); $left -= $count }}\n\
-             $tar.Close(); $raw.Close()\n\
-             New-Item -ItemType Directory -Force {FILES_WINDOWS} | Out-Null\n\
-             tar.exe -xmf \"$env:TEMP\\oast.tar\" -C {FILES_WINDOWS}; Remove-Item \"$env:TEMP\\oast.tar\"\n"
-        );
-    }
-    match action {
-        StepAction::Run(run) => run_windows(&mut script, run, state),
-        StepAction::Copy(copy) => copy_windows(&mut script, copy),
-        _ => {}
-    }
-    script
-}
-
-fn run_windows(script: &mut String, run: &RunStep, state: &StepEnvironment) {
-    let variables: BTreeMap<&String, &String> = state.env.iter().chain(&run.env).collect();
-    for (name, text) in variables {
-        let _ = writeln!(script, "$env:{name} = {}", powershell_quote(text));
-    }
-    if state.workdir != "/" {
-        let folder = powershell_quote(&state.workdir);
-        let _ = writeln!(
-            script,
-            "New-Item -ItemType Directory -Force {folder} | Out-Null; Set-Location {folder}"
-        );
-    }
-    let body = match &run.script {
-        Some(path) => {
-            let path = path.trim_start_matches("./").replace('/', r"\");
-            let args: Vec<String> = run.args.iter().map(|arg| powershell_quote(arg)).collect();
-            format!(
-                "& {} {}",
-                powershell_quote(&format!(r"{FILES_WINDOWS}\{path}")),
-                args.join(" ")
-            )
-        }
-        None => run.command.clone(),
-    };
-    let _ = write!(
-        script,
-        "$global:LASTEXITCODE = 0\ntry {{\n{body}\n$status = $global:LASTEXITCODE\n}} catch {{ Write-Error $_ -ErrorAction Continue; $status = 1 }}\n\
-         Set-Location C:\\; Remove-Item -Recurse -Force {FILES_WINDOWS} -ErrorAction SilentlyContinue\nexit $status\n"
-    );
-}
-
-fn copy_windows(script: &mut String, copy: &CopyFiles) {
-    let to = powershell_quote(&copy.to);
-    match &copy.source {
-        CopySource::Url { sha256 } => {
-            let _ = write!(
-                script,
-                "$from = Join-Path $env:TEMP {}\nInvoke-WebRequest -UseBasicParsing -Uri {} -OutFile $from\n\
-                 if ((Get-FileHash $from -Algorithm SHA256).Hash -ne '{sha256}') {{ throw 'the file has another SHA-256' }}\n",
-                powershell_quote(last_segment(&copy.from)),
-                powershell_quote(&copy.from)
-            );
-        }
-        _ => {
-            let from = copy
-                .from
-                .trim_start_matches("./")
-                .trim_end_matches('/')
-                .replace('/', r"\");
-            let _ = writeln!(
-                script,
-                "$from = {}",
-                powershell_quote(&format!(r"{FILES_WINDOWS}\{from}"))
-            );
-        }
-    }
-    let _ = write!(
-        script,
-        "$to = {to}\nif (Test-Path $from -PathType Container) {{ New-Item -ItemType Directory -Force $to | Out-Null; Copy-Item \"$from\\*\" $to -Recurse -Force }}\n\
-         else {{ if ($to -match '[\\\\/]$') {{ New-Item -ItemType Directory -Force $to | Out-Null }} else {{ New-Item -ItemType Directory -Force (Split-Path $to) | Out-Null }}; Copy-Item $from $to -Force }}\n\
-         Remove-Item -Recurse -Force {FILES_WINDOWS} -ErrorAction SilentlyContinue\n"
-    );
-}
-
 /// Returns the script that removes machine-specific state, so that other VMs can boot from the
 /// disk. The VM is not started again afterwards.
 ///
 /// On Linux the VM shuts itself down after the script has ended, because deprovisioning stops the
 /// agent that reports script results (`stop_agent_service` in WALinuxAgent's
 /// `pa/deprovision/default.py`).
-pub(super) fn generalize_script(os: OsFamily) -> &'static str {
+pub(super) fn generalize_script(os: OsFamily) -> String {
     match os {
-        OsFamily::Linux => {
-            include_str!("generalize.sh")
-        }
-        // Sysprep can hang, so report its last output instead of waiting forever.
-        OsFamily::Windows => {
-            "$ErrorActionPreference = 'Stop'\n\
-             while ((Get-Service RdAgent).Status -ne 'Running') { Start-Sleep 5 }\n\
-             Remove-Item \"$env:SystemRoot\\Panther\" -Recurse -Force -ErrorAction SilentlyContinue\n\
-             & \"$env:SystemRoot\\System32\\Sysprep\\Sysprep.exe\" /oobe /generalize /mode:vm /quiet /quit\n\
-             $end = (Get-Date).AddMinutes(20)\n\
-             do { Start-Sleep 5; $state = (Get-ItemProperty 'HKLM:\\SOFTWARE\\Microsoft\\Windows\\CurrentVersion\\Setup\\State').ImageState } until ($state -eq 'IMAGE_STATE_GENERALIZE_RESEAL_TO_OOBE' -or (Get-Date) -gt $end)\n\
-             if ($state -ne 'IMAGE_STATE_GENERALIZE_RESEAL_TO_OOBE') { Get-Content \"$env:SystemRoot\\System32\\Sysprep\\Panther\\setuperr.log\" -Tail 20; Write-Output \"sysprep stays at $state\"; exit 1 }\n"
-        }
+        OsFamily::Linux => include_str!("generalize.sh").to_owned(),
+        OsFamily::Windows => oast_worker::windows::step::generalize_script().text,
     }
 }
 
@@ -512,7 +383,7 @@ mod tests {
             name: "key".parse().expect("a name"),
             delivery: SecretDelivery::File("key".to_owned()),
         });
-        let script = render_step(&StepAction::Run(run), &state(), OsFamily::Linux);
+        let script = render_step(&StepAction::Run(run), &state());
         let (status, said) = played(&format!("export OAST_key=sesame\n{script}"), folder.path());
         assert_eq!(status, 7, "{said}");
         assert!(said.contains("it's \"me\" $HOME"), "{said}");
@@ -533,7 +404,7 @@ mod tests {
                 .to_vec(),
             ..RunStep::new("")
         };
-        let script = render_step(&StepAction::Run(run), &state(), OsFamily::Linux);
+        let script = render_step(&StepAction::Run(run), &state());
         let (status, said) = played(&script, folder.path());
         assert_eq!(status, 0, "{said}");
         assert!(said.contains("<it's $HOME><*>"), "{said}");
@@ -556,7 +427,7 @@ mod tests {
             ("site/index.html", "/srv/one/", "srv/one/index.html"),
             ("./site/index.html", "/srv/page", "srv/page"),
         ] {
-            let script = render_step(&copy(from, to), &state(), OsFamily::Linux);
+            let script = render_step(&copy(from, to), &state());
             // What was unpacked is there already.
             let (unpack, copying) = script.split_once("from=").expect("a copy");
             assert!(unpack.contains("tar "), "{unpack}");
@@ -579,7 +450,7 @@ mod tests {
             file.set_modified(built).expect("a date");
         }
         let copy = StepAction::Copy(CopyFiles::new(from, "/srv/app"));
-        let script = render_step(&copy, &state(), OsFamily::Linux);
+        let script = render_step(&copy, &state());
         let (_, copying) = script.split_once("from=").expect("a copy");
         let (status, said) = played(&format!("set -e\nfrom={copying}"), folder.path());
         assert_eq!(status, 0, "{said}");
@@ -705,18 +576,5 @@ mod tests {
             let (status, output) = played(&script, folder.path());
             assert_eq!((status, output.as_str()), expected);
         }
-    }
-
-    #[test]
-    fn powershell_scripts_escape_quotes_and_keep_the_exit_status() {
-        let mut run = RunStep::new("Install-WindowsFeature Web-Server");
-        run.env.insert("A".to_owned(), "it's".to_owned());
-        let script = render_step(
-            &StepAction::Run(run),
-            &StepEnvironment::fresh(),
-            OsFamily::Windows,
-        );
-        assert!(script.contains("$env:A = 'it''s'"), "{script}");
-        assert!(script.contains("exit $status"), "{script}");
     }
 }

@@ -1,8 +1,9 @@
 //! Runs a step's script in the VM, with its retries and those after evictions.
 
 use oast_daemon::secret::Secret;
-use oast_model::pipeline::{RUN_TIMEOUT, StepAction, StepEnvironment};
+use oast_model::pipeline::{OsFamily, RUN_TIMEOUT, StepAction, StepEnvironment};
 use oast_worker::runner::AttemptError;
+use oast_worker::windows::step::WindowsStep;
 
 use super::backend::VmBackend;
 use super::machine::ScriptResult;
@@ -10,6 +11,8 @@ use super::{EVICTIONS_MAX, script, stage_copy};
 
 /// Number of lines of a failed step's output that its run shows.
 const FAILURE_LINES: usize = 20;
+
+type NamedSecrets = Vec<(String, Secret<String>)>;
 
 impl VmBackend<'_> {
     /// Runs a step in a VM until it succeeds or fails permanently.
@@ -24,28 +27,21 @@ impl VmBackend<'_> {
             _ => self.selected_copy(index)?,
         };
         let action = in_archive.as_ref().unwrap_or(action);
-        let mut text = script::render_step(action, &StepEnvironment::at(bake, index), self.base.os);
-        if let StepAction::App(app) = action {
-            text.push_str(&self.bake.app_layer(app)?.script);
-        }
+        let (text, secrets) = self.script_of(index, action)?;
         let (limit, retries, good) = match action {
-            StepAction::Run(run) => (run.timeout, run.retries, run.exit_codes.clone()),
-            _ => (RUN_TIMEOUT, 0, Vec::new()),
+            StepAction::Run(run) => (run.timeout, run.retries, run.success_codes(self.base.os)),
+            _ => (RUN_TIMEOUT, 0, &[0][..]),
         };
-        let is_good = |exit: i64| match good.as_slice() {
-            [] => exit == 0,
-            good => good.iter().any(|code| i64::from(*code) == exit),
-        };
+        let is_good = |exit: i64| good.iter().any(|code| i64::from(*code) == exit);
         let (mut failures, mut evictions) = (0, 0);
         loop {
             self.vm.ensure_running(&below).await?;
             let name = format!("step-{}-{failures}-{evictions}", label.number);
             let log = &self.bake.attempt.log;
             let hear = |stream, line: &str| log.line(label.number, stream, line.as_bytes());
-            let secrets = self.secrets(action)?;
-            let script_result = self
-                .vm
-                .run(&name, text.clone(), limit.duration(), secrets, hear);
+            let script_result =
+                self.vm
+                    .run(&name, text.clone(), limit.duration(), secrets.clone(), hear);
             let why = match script_result.await? {
                 ScriptResult::Ran {
                     exit,
@@ -100,7 +96,44 @@ impl VmBackend<'_> {
         }
     }
 
-    fn secrets(&self, action: &StepAction) -> Result<Vec<(String, Secret<String>)>, AttemptError> {
+    /// The script that does `action` as the step with this index, and its protected parameters.
+    fn script_of(
+        &self,
+        index: usize,
+        action: &StepAction,
+    ) -> Result<(String, NamedSecrets), AttemptError> {
+        let bake = &self.bake.request.bake;
+        let (state, secrets) = (StepEnvironment::at(bake, index), self.secrets(action)?);
+        match self.base.os {
+            OsFamily::Linux => {
+                let mut text = script::render_step(action, &state);
+                if let StepAction::App(app) = action {
+                    text.push_str(&self.bake.app_layer(app)?.script);
+                }
+                Ok((text, secrets))
+            }
+            OsFamily::Windows => {
+                let values = secrets.iter();
+                let values = values.map(|(name, value)| (name.as_str(), value.expose().as_str()));
+                let step = WindowsStep {
+                    action,
+                    state: &state,
+                    secrets: values.collect(),
+                    is_from_template: bake.steps[index].file.is_some(),
+                };
+                let script = step.script().ok_or_else(|| {
+                    AttemptError::failed(format!(
+                        "{} cannot run on Windows",
+                        self.bake.label(index)
+                    ))
+                })?;
+                let parameters = script.protected_parameters();
+                Ok((script.text, parameters))
+            }
+        }
+    }
+
+    fn secrets(&self, action: &StepAction) -> Result<NamedSecrets, AttemptError> {
         let secret_uses = action.secrets().iter().map(|secret_uses| {
             let secret_value = self.bake.attempt.secrets.0.get(secret_uses.name.as_str());
             let secret_value = secret_value.ok_or_else(|| {

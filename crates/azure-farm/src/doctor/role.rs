@@ -101,6 +101,18 @@ pub const FEATURE_ACTIONS: &[(&str, &str)] = &[
         "the serial log of a VM that does not come up",
     ),
     (
+        "Microsoft.Compute/virtualMachineScaleSets/virtualMachines/runCommands/read",
+        "Windows services in a Uniform set",
+    ),
+    (
+        "Microsoft.Compute/virtualMachineScaleSets/virtualMachines/runCommands/write",
+        "Windows services in a Uniform set",
+    ),
+    (
+        "Microsoft.Compute/virtualMachineScaleSets/virtualMachines/runCommands/delete",
+        "Windows services in a Uniform set",
+    ),
+    (
         "Microsoft.Network/publicIPAddresses/join/action",
         "adopted instances with a public address",
     ),

@@ -34,7 +34,7 @@ use super::{
     explain_missing_image, instance_not_found,
 };
 use crate::definition;
-use crate::owner::OS_DISK;
+use crate::owner::{OS_DISK, takes_no_updates};
 use crate::refusal::provider_error;
 
 /// The back end for a Flexible set, or for a set that does not exist.
@@ -281,6 +281,10 @@ impl FlexibleSet<'_> {
         }
         let call = machine_spec.put(scope, &name).map(|call| {
             let call = options::with_vm_options(call, &vm, traits.plan.as_ref());
+            let call = match takes_no_updates(os, &set.tags) {
+                true => options::without_automatic_updates(call),
+                false => call,
+            };
             let group = set.security_group(set_options.fleet.network_security_group.as_deref());
             let call = options::with_security_group(call, group);
             options::with_pools_and_disks(call, &pools, &disks).if_absent()

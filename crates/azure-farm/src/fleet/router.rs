@@ -16,7 +16,8 @@ use oast_guest_protocol::{InstanceProof, SessionBinding};
 use oast_model::resource::FleetSpec;
 use oast_worker::fleets::provider::{
     ErrorKind, FleetExamination, FleetObservation, FleetProvider, ImageRef, InstanceChecks,
-    InstanceObservation, ListedSet, OperationTarget, ProviderError, SetObservation, SetSpec,
+    InstanceObservation, InstanceScript, ListedSet, OperationTarget, ProviderError, ScriptExit,
+    SetObservation, SetSpec,
 };
 
 use super::adoption::TEAM;
@@ -388,6 +389,23 @@ impl FleetProvider for FleetRouter {
         let read = read_serial_log(&self.home().inner.azure, &self.storage, machine_id).await;
         read.map(Some)
             .map_err(|problem| provider_error("read the boot diagnostics", &problem))
+    }
+
+    async fn run_script(
+        &self,
+        instance: &InstanceObservation,
+        script: &InstanceScript,
+    ) -> ProviderResult<ScriptExit> {
+        let (group, set) = match self.adopted(&instance.set).await? {
+            Some(adopted) => adopted,
+            None => {
+                let set = self.home().inner.looks.set(&instance.set).await;
+                let set = set.map_err(|problem| provider_error("list the scale sets", &problem))?;
+                let gone = || permanent_error(&instance.set, "it does not exist");
+                (self.home(), set.ok_or_else(gone)?)
+            }
+        };
+        group.inner.run_script(&set, instance, script).await
     }
 
     async fn check_proof(

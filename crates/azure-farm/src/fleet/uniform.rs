@@ -35,7 +35,7 @@ use super::{
     DesiredSet, ProviderInner, ProviderResult, describe_action, explain_missing_image, host_name,
     instance_not_found, proof,
 };
-use crate::owner::OS_DISK;
+use crate::owner::{OS_DISK, takes_no_updates};
 use crate::refusal::{BUSY, provider_error};
 use crate::{definition, owner};
 pub(super) use adopt::assign_adopted_slots;
@@ -184,7 +184,10 @@ pub(super) async fn put_scale_set(
         let all = UserData::of_text(fleet.vm.user_data.as_deref()).with_line(Some(line), &doing)?;
         fleet.vm.user_data = Some(String::from_utf8_lossy(&all).into_owned());
     }
-    let call = options::uniform_set(call, &fleet, traits.plan.as_ref());
+    let mut call = options::uniform_set(call, &fleet, traits.plan.as_ref());
+    if takes_no_updates(os, &tags) {
+        call = options::without_automatic_updates(call);
+    }
     let observed_set = observed_set.as_ref().map(|members| &members.set);
     let result = inner.put(observed_set, call, MAKING, &doing).await;
     result.map_err(|error| match &desired_set.first {

@@ -51,6 +51,7 @@ mod site;
 mod stage_copies;
 mod templates;
 mod unpublish;
+mod windows;
 
 use bench::{LONG, REGION};
 use farm::{Death, Farm, Stage};

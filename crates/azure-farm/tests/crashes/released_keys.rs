@@ -2,7 +2,7 @@
 //! them, so if one changes, every farm loses those cached steps at its upgrade.
 //!
 //! From the first step that copies files or has a cache, they are those of 0.3.0: earlier layers may
-//! hold stale results.
+//! hold stale results. So are those of Windows, where a failed step may have counted as finished.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -150,7 +150,7 @@ async fn every_base_and_step_keeps_its_released_key() {
         "44956f2806f8 3e6130b813b8 3e6130b813b8 3e6130b813b8 3e6130b813b8 8547b1ed6e0a \
          4731c4994575 4ce37594264f 9db7e3b9b5b0 0750cbdf33ae",
         "c828f75ea8b1 b87b63566b2f",
-        "67f9650af2ec efa1bcededb0",
+        "67f9650af2ec 18302d72de12",
         "c158130695d8 a59391495a7c",
         "oast-image-aca39559a33d92599e0d75c1c789e0c4af6e1719",
         "oast-layer-c158130695d817061a92ecf4b8de66786937ee8e",

@@ -226,8 +226,8 @@ async fn a_template_of_windows_is_baked_in_machines() {
         "CreateUpdateSearcher",
         "CreateUpdateSearcher",
         "CreateUpdateSearcher",
-        "$to = 'C:/Windows/Temp/oast-d/packages.config'",
-        "Copy-Item -Recurse -Force 'C:/Windows/Temp/oast-d/*' 'D:/'\nchoco install --confirm D:/packages.config",
+        r"-To 'C:\Windows\Temp\oast-d\packages.config'",
+        r"Copy-Item -Recurse -Force ''C:/Windows/Temp/oast-d/*'' ''D:/''\nchoco install --confirm D:/packages.config",
         "Sysprep.exe",
     ];
     assert_eq!(scripts.len(), marks.len(), "{scripts:#?}");

@@ -512,6 +512,9 @@ fn apply_fleet(
     if let Some(problem) = good.and_then(|good| ledger.missing_port(&spec, good)) {
         return Err(problem.into());
     }
+    if let Some(message) = good.and_then(|good| ledger.windows_mismatch(&spec, good)) {
+        return Err(CommandRejection::Forbidden(message));
+    }
     if let Some(good) = good
         && spec.probe() == oast_model::resource::HealthProbe::Daemon
         && !ledger.has_daemon(good)

@@ -32,6 +32,11 @@ impl LogQuery {
         "../../../../deploy/log-analytics/fleet-logs.kql"
     ));
 
+    /// Takes the same, except `Units`, and `ArrivedAfter`.
+    pub const WINDOWS_LOGS: LogQuery = LogQuery(include_str!(
+        "../../../../deploy/log-analytics/windows-logs.kql"
+    ));
+
     /// The query with these parameters. A value cannot leave its string.
     pub fn with(self, parameters: &[(&str, &str)]) -> String {
         let mut parts = self.0.split("'{");

@@ -6,6 +6,7 @@
 use crate::document::DiagnosticCode;
 use crate::document::image_reference::ImageReference;
 use crate::document::yaml::is_odd_blank;
+use crate::windows;
 
 /// The maximum length of a path.
 pub const PATH_BYTES_MAX: usize = 1024;
@@ -24,8 +25,10 @@ pub enum TextRule {
     SourceGlob,
     /// A glob of paths that a copy leaves out.
     Exclusion,
-    /// An absolute path in the image.
+    /// An absolute path on Linux.
     Target,
+    /// An absolute path in the image, which has a drive on Windows.
+    ImagePath,
     /// A package name, optionally with `=version`.
     Package,
     /// A line of `sources.list`.
@@ -60,9 +63,12 @@ impl TextRule {
     /// Returns the diagnostic code for a violation.
     pub const fn code(self) -> DiagnosticCode {
         match self {
-            Self::Source | Self::SourceGlob | Self::Exclusion | Self::Target | Self::Request => {
-                DiagnosticCode::Path
-            }
+            Self::Source
+            | Self::SourceGlob
+            | Self::Exclusion
+            | Self::Target
+            | Self::ImagePath
+            | Self::Request => DiagnosticCode::Path,
             Self::Web | Self::Archive | Self::Image | Self::Host => DiagnosticCode::Address,
             Self::Package
             | Self::SourceLine
@@ -84,7 +90,10 @@ impl TextRule {
         match self {
             Self::Source | Self::SourceGlob => check_source_path(text),
             Self::Exclusion => check_exclusion(text),
-            Self::Target => check_target_path(text),
+            Self::ImagePath if windows::has_drive(text) => {
+                check_path_length(text).and_then(|()| windows::check_path(text))
+            }
+            Self::Target | Self::ImagePath => check_target_path(text),
             Self::Package => check_package(text),
             Self::SourceLine => source_line(text),
             Self::Web => check_url(text, &["http://", "https://"]),

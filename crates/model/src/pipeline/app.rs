@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use super::stage::{STAGE_NAME, report_unknown_stage};
 use super::{
-    BakeEngine, BakeSpec, BakeStep, BaseImage, OsFamily, Pipeline, StageName, StepAction, TestSpec,
-    is_default,
+    BakeEngine, BakeSpec, BakeStep, OsFamily, Pipeline, StageName, StepAction, TestSpec, is_default,
 };
 use crate::document::YamlKey;
 use crate::format::*;
 use crate::units::TimeSpan;
+use crate::windows::has_drive;
 
 /// The user that runs services and commands, unless the pipeline names another.
 pub const APP_USER: &str = "app";
@@ -53,10 +53,11 @@ const OWN_VARIABLES: &str = "OAST_";
     hint("port ports health", "set ports in the fleet's `serve` and `health`"),
 )]
 pub struct AppSpec {
-    /// Working directory of the services and commands that have no `stage`. Default: `/`.
+    /// Working directory of the services and commands that have no `stage`. Default: `/`. Windows
+    /// requires one with a drive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[key(TextRule::Target)]
-    #[since(Feature::AppServices)]
+    #[key(TextRule::ImagePath)]
+    #[since(Feature::WindowsServices, unless = |path: &Option<String>| !path.as_deref().is_some_and(has_drive))]
     pub workdir: Option<String>,
     /// User that runs the services and commands that have no `stage`. It is created if the image
     /// lacks it. Default: `app`.
@@ -107,18 +108,29 @@ impl AppSpec {
         services.chain(commands).flatten().collect()
     }
 
-    /// Whether the image gets the guest daemon. Without it, `app` only lists `needs`.
-    pub fn has_daemon(&self) -> bool {
+    /// Whether it has services or commands. Otherwise it only lists `needs`.
+    pub fn has_processes(&self) -> bool {
         !self.services.is_empty() || !self.commands.is_empty()
+    }
+
+    /// Whether its processes run on Windows, where Run Commands do the guest daemon's work. The
+    /// bake checks this against the image's system.
+    pub fn is_for_windows(&self) -> bool {
+        self.has_processes() && has_drive(self.workdir())
+    }
+
+    /// Whether the image gets the guest daemon.
+    pub fn has_daemon(&self) -> bool {
+        self.has_processes() && !self.is_for_windows()
     }
 }
 
-/// A long-running process. Set `command`, `stage` or `unit`.
+/// A long-running process. Set `command`, `stage`, `unit` or `site`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, FileKeys)]
 #[keys(
     what = "a service",
     schema = "AppService",
-    check = check_service(command, unit, stage),
+    check = check_service(command, unit, stage, site),
     check = check_args(command, stage, args),
     if_text(DiagnosticCode::WrongType, "a service must be a map of keys and values", "use `{ command: $TEXT }`"),
     hint("workdir user", "move it to `app`, next to `services`"),
@@ -132,7 +144,7 @@ impl AppSpec {
 )]
 pub struct AppService {
     /// Shell command that runs the service in the foreground. With `stage`, it replaces `ENTRYPOINT`
-    /// and `CMD`.
+    /// and `CMD`. On Windows, the command line of a program that runs as a Windows service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[key(TextRule::Command)]
     #[since(Feature::AppServices)]
@@ -148,7 +160,7 @@ pub struct AppService {
     #[since(Feature::ContainerServices)]
     pub args: Vec<String>,
     /// A service unit of the image, such as `php8.2-fpm.service`. It keeps its own user and working
-    /// directory, and waits for the fleet's settings.
+    /// directory, and waits for the fleet's settings. On Windows, the name of a service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[key(FixedText(read_unit))]
     #[since(Feature::AppServices)]
@@ -162,6 +174,12 @@ pub struct AppService {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[since(Feature::AppServices)]
     pub standby: Option<bool>,
+    /// An IIS site of a Windows image, such as `Default Web Site`. Its application pools receive the
+    /// fleet's settings before it starts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[key(FixedText(read_site))]
+    #[since(Feature::WindowsServices)]
+    pub site: Option<String>,
 }
 
 impl AppService {
@@ -174,6 +192,7 @@ impl AppService {
             unit: None,
             stop_timeout: STOP_TIMEOUT,
             standby: None,
+            site: None,
         }
     }
 
@@ -269,7 +288,7 @@ impl BakeSpec {
 /// Appends the step that installs the guest daemon and the units, and hands `app` to the boot
 /// tests. The step is the last one, so that another version of Oast changes no other layer.
 pub fn expand_app(pipeline: &mut Pipeline) {
-    if let Some(app) = pipeline.app.as_ref().filter(|app| app.has_daemon()) {
+    if let Some(app) = pipeline.app.as_ref().filter(|app| app.has_processes()) {
         let step = BakeStep::new(StepAction::App(app.clone()));
         pipeline.bake.steps.push(step);
         for test in &mut pipeline.test {
@@ -357,6 +376,17 @@ fn read_unit(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     None
 }
 
+fn read_site(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
+    let text = reader.fixed(node, "a site")?;
+    if !text.contains(|c: char| c.is_control() || "\\/?;:@&=+$,|\"<>".contains(c)) {
+        return Some(text.to_owned());
+    }
+    let message = format!("`{}` is not a valid site name", shorten_for_message(text));
+    let hint = "use the name that IIS shows, such as `Default Web Site`";
+    reader.error_hint(DiagnosticCode::Text, node.place, message, hint);
+    None
+}
+
 fn check_entry_name(reader: &mut DocumentReader, key: &YamlKey, _: &YamlNode) {
     if let Err(error) = crate::names::check(&key.text) {
         let name = shorten_for_message(&key.text);
@@ -371,21 +401,27 @@ fn check_service(
     command: &Option<String>,
     unit: &Option<String>,
     stage: &Option<StageName>,
+    site: &Option<String>,
 ) {
-    let hint = "set `command` to generate a unit, `stage` to run a container, or `unit` to use a \
-        unit from the image";
+    let hint = "set `command` to generate a unit, `stage` to run a container, `unit` to use a unit \
+        from the image, or `site` for IIS";
     let generated = stage.as_ref().map(|_| "stage");
-    match (command.as_ref().map(|_| "command").or(generated), unit) {
-        (Some(key), Some(_)) => {
-            let message = format!("a service cannot have both `{key}` and `unit`");
-            let place = node.place_of("unit");
+    let kinds = [
+        command.as_ref().map(|_| "command").or(generated),
+        unit.as_ref().map(|_| "unit"),
+        site.as_ref().map(|_| "site"),
+    ];
+    match Vec::from_iter(kinds.into_iter().flatten())[..] {
+        [first, second, ..] => {
+            let message = format!("a service cannot have both `{first}` and `{second}`");
+            let place = node.place_of(second);
             reader.error_hint(DiagnosticCode::SeveralChoices, place, message, hint);
         }
-        (None, None) => {
-            let message = "a service requires `command`, `stage` or `unit`";
+        [] => {
+            let message = "a service requires `command`, `stage`, `unit` or `site`";
             reader.error_hint(DiagnosticCode::NoChoice, node.place, message, hint);
         }
-        _ => {}
+        [_] => {}
     }
 }
 
@@ -444,7 +480,7 @@ fn check_containers(reader: &mut DocumentReader, node: &YamlNode, bake: &BakeSpe
     let services = services.map(|(name, service)| ("services", name, &service.stage));
     let commands = app.commands.iter();
     let commands = commands.map(|(name, command)| ("commands", name, &command.stage));
-    let mut are_all_containers = app.has_daemon();
+    let mut are_all_containers = app.has_processes();
     for (table, name, stage) in services.chain(commands) {
         let Some(stage) = stage else {
             are_all_containers = false;
@@ -484,7 +520,7 @@ fn check_app(reader: &mut DocumentReader, node: &YamlNode, app: &AppSpec) {
     }
     let mut owners = BTreeMap::new();
     for (name, service) in &app.services {
-        if let Some(unit) = &service.unit
+        if let Some(unit) = service.unit.as_ref().or(service.site.as_ref())
             && let Some(other) = owners.insert(unit, name)
         {
             let message = format!("the services `{other}` and `{name}` both use `{unit}`");
@@ -499,7 +535,7 @@ fn check_app(reader: &mut DocumentReader, node: &YamlNode, app: &AppSpec) {
     }
 }
 
-/// Checks `app` against the bake's stages and the image's operating system.
+/// Checks `app` against the bake's stages, and that something uses its settings.
 pub(super) fn check_app_system(
     reader: &mut DocumentReader,
     pipeline: &YamlNode,
@@ -510,30 +546,14 @@ pub(super) fn check_app_system(
         return;
     };
     check_containers(reader, node, bake, app);
-    let os = match &bake.from {
-        BaseImage::Azure(image) => Some(image.os),
-        // The system of these bases is known only when the bake starts.
-        BaseImage::Image { .. } | BaseImage::Template => None,
-        _ => Some(OsFamily::Linux),
-    };
+    // A Windows instance can also read its settings from user data.
     let lists_only_needs = app.workdir.is_none() && app.user.is_none() && !app.needs.is_empty();
-    if os == Some(OsFamily::Windows) {
-        for key in ["workdir", "user", "services", "commands"] {
-            if node.get(key).is_some() {
-                let message = format!(
-                    "Windows images cannot have `app.{key}`: they have no guest daemon, so they do \
-                     not support supervised services, hooks, jobs, logs or exec"
-                );
-                let hint = "keep only `app.needs`, and install a Windows service in a `run` step; it reads its settings from the VM's user data";
-                reader.error_hint(
-                    DiagnosticCode::Contradiction,
-                    node.place_of(key),
-                    message,
-                    hint,
-                );
-            }
-        }
-    } else if !app.has_daemon() && (os.is_some() || !lists_only_needs) {
+    let can_use_settings = match bake.declared_os() {
+        Some(OsFamily::Linux) => false,
+        Some(OsFamily::Windows) => true,
+        None => lists_only_needs,
+    };
+    if !app.has_processes() && !can_use_settings {
         let message = "`app` has neither services nor commands, so the settings would not be used";
         let hint = "add `services: { web: { command: ... } }`, or use `{ unit: NAME }` for a unit \
             from the image";

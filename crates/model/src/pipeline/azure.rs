@@ -229,12 +229,8 @@ pub(super) fn check_engine(reader: &mut DocumentReader, node: &YamlNode, bake: &
         let hint = "change the VM's package sources in a `run` step";
         reader.error_hint(DiagnosticCode::Contradiction, place, message, hint);
     }
-    let os = match &bake.from {
-        BaseImage::Azure(image) => image.os,
-        _ => OsFamily::Linux,
-    };
     for (step, number) in bake.steps.iter().zip(bake.own_chain().first + 1..) {
-        if let Some((what, hint)) = unsupported_in_vm(&step.action, os) {
+        if let Some((what, hint)) = unsupported_in_vm(&step.action) {
             let message = format!("step {number} ({}): {what}", step.title());
             reader.error_hint(
                 DiagnosticCode::Contradiction,
@@ -274,31 +270,25 @@ fn unsupported_by_disk(azure: &AzureImage) -> Option<(&'static str, &'static str
 }
 
 /// Returns a message and a hint if the step cannot run in an Azure VM.
-fn unsupported_in_vm(action: &StepAction, os: OsFamily) -> Option<(&'static str, &'static str)> {
-    match (action, os) {
-        (StepAction::Ansible(_), _) => Some((
+fn unsupported_in_vm(action: &StepAction) -> Option<(&'static str, &'static str)> {
+    match action {
+        StepAction::Ansible(_) => Some((
             "`ansible` steps are not supported on Azure VMs",
             "install Ansible in a `run` step, and run the playbook there with `--connection local`",
         )),
-        (StepAction::Copy(copy), _) if matches!(copy.source, CopySource::Image { .. }) => Some((
+        StepAction::Copy(copy) => matches!(copy.source, CopySource::Image { .. }).then_some((
             "files from other images cannot be copied to Azure VMs",
             "copy them from the repository or from a `url`",
         )),
-        (
-            StepAction::Packages(_) | StepAction::Systemd(_) | StepAction::User(_),
-            OsFamily::Windows,
-        ) => Some((
-            "this step is not supported on Windows",
-            "use a `run` step with PowerShell",
-        )),
-        (StepAction::Run(run), OsFamily::Windows) if !run.exec.is_empty() => Some((
-            "`exec` is not available on Windows",
-            "use `command` with PowerShell",
-        )),
-        (StepAction::Run(run), _) if !run.caches.is_empty() => {
-            Some(("caches are not supported on Azure VMs", "remove `caches`"))
-        }
-        _ => None,
+        StepAction::Run(run) => (!run.caches.is_empty())
+            .then_some(("caches are not supported on Azure VMs", "remove `caches`")),
+        StepAction::Env(_)
+        | StepAction::Workdir(_)
+        | StepAction::User(_)
+        | StepAction::Packages(_)
+        | StepAction::Systemd(_)
+        | StepAction::App(_)
+        | StepAction::Instruction(_) => None,
     }
 }
 

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::app::check_app_system;
 use super::azure::check_pipeline_options;
 use super::rollout::check_parallel;
+use super::system::check_system;
 use super::test_settings::check_test_setups;
 use super::{
     AppSpec, BakeSpec, PipelineTrigger, Priority, RolloutSpec, TestSpec, check_base_trigger,
@@ -34,6 +35,7 @@ const INPUTS_MAX: usize = 64;
     check = check_parallel(rollout),
     check = check_app_system(bake, app),
     check = check_test_setups(app, test),
+    check = check_system,
     hint("services commands needs", "move it to `app`"),
     hint(
         "on trigger true",

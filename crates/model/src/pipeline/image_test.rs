@@ -223,14 +223,14 @@ pub enum ImageCheck {
     /// Checks that a command in the image exits with 0.
     #[key(TextRule::Command)]
     Command(String),
-    /// Checks that a systemd unit is active.
+    /// Checks that a systemd unit is active. On Windows, it names a service.
     #[key(TextRule::Unit)]
     SystemdUnit(String),
     /// Checks that a file exists.
     #[keys(what = "a file check", schema = "FileCheck")]
     File {
         /// Absolute path in the image.
-        #[key(TextRule::Target)]
+        #[key(TextRule::ImagePath)]
         path: String,
         /// Text that the file must contain.
         #[serde(default)]

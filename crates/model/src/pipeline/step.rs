@@ -218,7 +218,7 @@ pub enum StepAction {
     #[key(ENVIRONMENT)]
     Env(BTreeMap<String, String>),
     /// Sets the working directory for later steps, and creates it if necessary.
-    #[key(TextRule::Target)]
+    #[key(TextRule::ImagePath)]
     Workdir(String),
     /// Sets the user for later `run` steps, as a `user` or `user:group` of the image.
     #[key(FixedText(|reader, node| read_owner(reader, node, "a user")))]
@@ -323,7 +323,10 @@ impl fmt::Display for StepAction {
             }
             Self::Ansible(ansible) => write!(f, "ansible {}", ansible.playbook),
             Self::App(app) => {
-                f.write_str("app: guest daemon")?;
+                f.write_str(match app.is_for_windows() {
+                    true => "app: Windows services",
+                    false => "app: guest daemon",
+                })?;
                 app.services
                     .keys()
                     .try_for_each(|name| write!(f, ", {name}"))

@@ -133,7 +133,7 @@ pub(super) fn check_test_setups(
     let Some(YamlValue::List(nodes)) = pipeline.get("test").map(|node| &node.value) else {
         return;
     };
-    let app = app.as_deref().filter(|app| app.has_daemon());
+    let app = app.as_deref().filter(|app| app.has_processes());
     let mut on_azure = None;
     for (test, node) in tests.iter().zip(nodes) {
         if let (TestSpec::Boot(test), Some(node)) = (test, node.get("boot")) {

@@ -1,4 +1,4 @@
-//! The settings of Windows instances, which have no guest daemon and read them from user data.
+//! The settings of Windows instances whose image declares no services. They read them from user data.
 //!
 //! Anyone who may read a VM can read its user data, so a secret appears only as the URL of its
 //! version in Key Vault.

@@ -20,6 +20,10 @@ const NAME_MAX: usize = 128;
 const VALUE_MAX: usize = 64 << 10;
 /// The most bytes in all plain values. Each kept revision and each batch holds a copy.
 const PLAIN_MAX: usize = 256 << 10;
+/// The longest variable on Windows.
+const WINDOWS_VALUE_MAX: usize = 32_767;
+/// The most bytes in all values of a Windows fleet. They travel in one script.
+const WINDOWS_TOTAL_MAX: usize = 64 << 10;
 /// The variables that Oast sets begin with this.
 const RESERVED_PREFIX: &str = "OAST_";
 
@@ -82,6 +86,33 @@ impl SettingValue {
 }
 
 impl FleetSettings {
+    /// Why a Windows instance cannot receive these settings, whose secrets have this size.
+    pub fn windows_obstacle(&self, secret_bytes: usize) -> Option<String> {
+        let mut names = BTreeSet::new();
+        let mut variables = self.env.keys();
+        if let Some(name) = variables.find(|name| !names.insert(name.to_ascii_uppercase())) {
+            return Some(format!(
+                "the variable `{name}` differs from another only in case: rename one"
+            ));
+        }
+        if let Err(why) = crate::windows::check_tree(self.files.keys().map(String::as_str)) {
+            return Some(format!("{why}: rename the file"));
+        }
+        let mut variables = self.env.iter();
+        if let Some((name, _)) = variables.find(|(_, one)| one.plain_size() > WINDOWS_VALUE_MAX) {
+            return Some(format!(
+                "`{name}` is longer than {WINDOWS_VALUE_MAX} bytes: move it to `settings.files`"
+            ));
+        }
+        let bytes = secret_bytes + self.values().map(SettingValue::plain_size).sum::<usize>();
+        (bytes > WINDOWS_TOTAL_MAX).then(|| {
+            format!(
+                "with their secrets, they exceed {} KiB: put large files into the image",
+                WINDOWS_TOTAL_MAX >> 10
+            )
+        })
+    }
+
     /// Whether there is no variable and no file.
     pub fn is_empty(&self) -> bool {
         self.env.is_empty() && self.files.is_empty()

@@ -110,6 +110,9 @@ pub struct CommandOrder {
     pub timeout: TimeSpan,
     /// How long the instance may take to start, or to answer again.
     pub patience: TimeSpan,
+    /// The instance runs Windows, and so has no guest daemon.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_windows: bool,
 }
 
 /// How an execution ended.

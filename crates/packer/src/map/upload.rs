@@ -1,11 +1,13 @@
 //! The `file` provisioner, which copies repository files or an inline text into the image.
 
 use oast_model::pipeline::{BakeStep, CopyFiles, OsFamily, RunStep, StepAction};
+use oast_model::windows::{native_path, script_call};
 
 use super::command::shell_quote;
 use super::launcher::quote_path;
 use super::mapper::{BuildMapper, MapResult};
 use super::sysprep;
+use super::windows::script_text;
 use crate::files::FileKind;
 use crate::problem::TemplateProblem;
 use crate::settings::BlockSettings;
@@ -59,12 +61,9 @@ pub(super) fn map_file_provisioner(
     if let Some(content) = mapper.text(settings, "content")?
         && mapper.os == OsFamily::Windows
     {
-        let text = |text: &str| text.replace('\'', "''");
-        let run = RunStep::new(format!(
-            "New-Item -ItemType Directory -Force (Split-Path '{to}') | Out-Null\n[IO.File]::WriteAllText('{to}', '{}')\n",
-            text(&content),
-            to = text(&to),
-        ));
+        let parameters = [("Path", (&to).into()), ("Content", content.into())];
+        let script = include_str!("windows/write-file.ps1");
+        let run = RunStep::new(script_call(script, &parameters));
         let name = format!("write {to}");
         return Ok(vec![mapper.step(
             settings,
@@ -103,8 +102,7 @@ pub(super) fn map_file_provisioner(
         let (from, kind) = mapper.path(&raw_path, source.span)?;
         let name = from.rsplit('/').next().unwrap_or(&from).to_owned();
         if mapper.os == OsFamily::Windows && kind == FileKind::File {
-            let text = mapper.read(&from, source.span)?;
-            let text = String::from_utf8_lossy(&text);
+            let text = script_text(&mapper.read(&from, source.span)?);
             let lines: Vec<&str> = text.lines().collect();
             if sysprep::strip_sysprep(&lines) != Ok(None) {
                 mapper.sealing.push(name.clone());
@@ -156,8 +154,11 @@ fn upload_copy(mapper: &BuildMapper<'_>, from: &str, raw_path: &str, to: &str) -
 const KEPT: &str = "C:/Windows/Temp/oast-d";
 
 /// The command that copies those files to the temporary disk before a script.
-pub(super) fn temp_disk_copy_command() -> String {
-    format!("Copy-Item -Recurse -Force '{KEPT}/*' 'D:/'\n")
+pub(super) fn temp_disk_copy_command(is_batch: bool) -> String {
+    match is_batch {
+        true => format!("xcopy {} D:\\ /e /q /y\n", native_path(KEPT)),
+        false => format!("Copy-Item -Recurse -Force '{KEPT}/*' 'D:/'\n"),
+    }
 }
 
 /// Whether a path is on an Azure VM's temporary disk.

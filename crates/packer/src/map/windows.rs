@@ -2,8 +2,10 @@
 
 use std::fmt::Write as _;
 
+use oast_model::document::text::decode;
 use oast_model::pipeline::rules::COMMAND_BYTES_MAX;
 use oast_model::pipeline::{BakeStep, RunStep, StepAction};
+use oast_model::windows::{PowerShellValue, script_call};
 
 use super::mapper::{BuildMapper, MapResult};
 use super::upload::temp_disk_copy_command;
@@ -56,11 +58,14 @@ pub(super) fn map_script_provisioner(
     notes: &mut Vec<String>,
 ) -> MapResult<Vec<BakeStep>> {
     settings.ignore(KNOWN);
-    let common = shell::base_run_step(mapper, settings)?;
+    let mut common = shell::base_run_step(mapper, settings)?;
     let inline = mapper.texts(settings, "inline")?;
     let mut files = mapper.list(settings, "script")?;
     files.extend(mapper.list(settings, "scripts")?);
     let is_batch = settings.label == "windows-shell";
+    if is_batch {
+        "cmd".clone_into(&mut common.shell);
+    }
     if inline.is_empty() && files.is_empty() && !mapper.is_open {
         let message = format!(
             "a `{}` provisioner requires `inline`, `script` or `scripts`",
@@ -93,12 +98,9 @@ pub(super) fn map_script_provisioner(
     }
     if !inline.is_empty() {
         let mut run = common.clone();
-        let command = match is_batch {
-            true => batch_file_script(&inline),
-            false => format!("{}\n", inline.join("\n")),
-        };
+        let command = format!("{}\n", inline.join("\n"));
         run.command = match names_temporary(mapper, &text) {
-            true => temp_disk_copy_command() + &command,
+            true => temp_disk_copy_command(is_batch) + &command,
             false => command,
         };
         steps.push(mapper.step(
@@ -116,8 +118,7 @@ pub(super) fn map_script_provisioner(
                 .problems
                 .push(TemplateProblem::expression(file.span, message)));
         }
-        let text = mapper.read(&path, file.span)?;
-        let text = String::from_utf8_lossy(&text);
+        let text = script_text(&mapper.read(&path, file.span)?);
         if names_temporary(mapper, &text) {
             let message =
                 format!("{path} looks for a file on D:, which is empty when the step's VM starts");
@@ -149,6 +150,11 @@ pub(super) fn map_script_provisioner(
     Ok(steps)
 }
 
+/// The text of a script, which Windows editors also save as UTF-16.
+pub(super) fn script_text(bytes: &[u8]) -> String {
+    decode(bytes.to_vec()).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned())
+}
+
 /// Whether a script refers to files that were put on the temporary disk.
 fn names_temporary(mapper: &BuildMapper<'_>, script: &str) -> bool {
     let script = script.to_lowercase().replace('\\', "/");
@@ -169,16 +175,6 @@ fn title_from_first_line(lines: &[String]) -> String {
         .map(|line| line.trim())
         .find(|line| !line.is_empty());
     format!("run {}", line.unwrap_or_default())
-}
-
-/// Runs `cmd` commands through a batch file.
-fn batch_file_script(lines: &[String]) -> String {
-    // A here-string ends only at its own terminator line, and nothing in it is expanded.
-    format!(
-        "$file = Join-Path $env:TEMP 'oast-step.cmd'\n@'\n@echo off\n{}\n'@ | Set-Content -Encoding Ascii $file\n\
-         cmd.exe /c $file\n$code = $LASTEXITCODE; Remove-Item $file; $global:LASTEXITCODE = $code\n",
-        lines.join("\n")
-    )
 }
 
 /// Maps `windows-update`: the search, and the filters that include or exclude updates.
@@ -213,19 +209,13 @@ pub(super) fn map_windows_update(
         let _ = writeln!(chosen, "if ({expression}) {{ return {decides} }}");
     }
     let otherwise = if chosen.is_empty() { "$true" } else { "$false" };
-    let command = format!(
-        "$session = New-Object -ComObject Microsoft.Update.Session\n\
-         function Test-Wanted($update) {{ $_ = $update\n{chosen}return {otherwise} }}\n\
-         $found = $session.CreateUpdateSearcher().Search('{}').Updates\n\
-         $wanted = New-Object -ComObject Microsoft.Update.UpdateColl\n\
-         foreach ($update in $found) {{ if ($wanted.Count -lt {limit} -and (Test-Wanted $update)) {{ if (-not $update.EulaAccepted) {{ $update.AcceptEula() }}; [void]$wanted.Add($update); $update.Title }} }}\n\
-         if ($wanted.Count -eq 0) {{ 'no updates'; exit 0 }}\n\
-         $loader = $session.CreateUpdateDownloader(); $loader.Updates = $wanted; [void]$loader.Download()\n\
-         $installer = $session.CreateUpdateInstaller(); $installer.Updates = $wanted\n\
-         $result = $installer.Install().ResultCode\n\
-         if ($result -gt 3) {{ \"installing ended with $result\"; exit 1 }}\n",
-        search.replace('\'', "''")
-    );
+    let filter = PowerShellValue::Code(format!("{{\n{chosen}{otherwise}\n}}"));
+    let parameters = [
+        ("Search", search.into()),
+        ("Limit", u64::from(limit).into()),
+        ("Filter", filter),
+    ];
+    let command = script_call(include_str!("windows/update.ps1"), &parameters);
     let (timeout, retries) = mapper.limits(settings)?;
     let step = |round: u32| {
         let mut run = RunStep::new(command.clone());

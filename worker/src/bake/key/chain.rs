@@ -12,11 +12,14 @@ use crate::bake::key::{self, StepEnvironment};
 use crate::bake::steps::ansible::PlaySources;
 use crate::bake::steps::script::conversion_input;
 use crate::runner::AttemptError;
+use crate::windows::app::install_statements;
 
 /// One day in milliseconds.
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Increase this when a change to the boot changes layers.
 const BOOT_VERSION: &str = "2";
+/// Increase this when a change to the scripts of steps changes layers.
+const WINDOWS_VERSION: &str = "1";
 
 impl ActiveBake<'_> {
     /// The key of a step on the key before it. A settings step has its parent's. The stages that the
@@ -37,6 +40,16 @@ impl ActiveBake<'_> {
             key = self
                 .key_inputs
                 .extend_key(key, "booted system", BOOT_VERSION);
+        }
+        if os == OsFamily::Windows {
+            let rules = match step.file {
+                Some(_) => "of Packer",
+                None => "of Oast",
+            };
+            let rules = format!("{WINDOWS_VERSION} {rules}");
+            key = self
+                .key_inputs
+                .extend_key(key, LayerRecord::WINDOWS_PART, &rules);
         }
         if let Some(secrets) = self.secrets_key_input(index, os) {
             key = self.key_inputs.extend_key(key, "secret values", &secrets);
@@ -101,11 +114,9 @@ impl ActiveBake<'_> {
                 let state = StepEnvironment::at(bake, index);
                 key::for_ansible_step(scope, parent, play, &state, &files, &self.freshness())
             }
-            StepAction::App(_) if os == OsFamily::Windows => {
-                return Err(AttemptError::failed(
-                    "Windows images do not support services or commands, because they have no \
-                     guest daemon; keep only `app.needs`",
-                ));
+            StepAction::App(app) if os == OsFamily::Windows => {
+                let script = Digest::of(install_statements(app).as_bytes());
+                key::for_app_step(scope, parent, &[("script".to_owned(), script)])
             }
             StepAction::App(app) => {
                 key::for_app_step(scope, parent, &self.app_layer(app)?.inputs())

@@ -4,6 +4,7 @@ mod crashes;
 mod evidence;
 mod services;
 mod tail;
+mod windows;
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -134,7 +135,7 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
             BatchAction::Deploy(_) | BatchAction::Restart => {}
         }
         self.change().await?;
-        let healthy = match self.will_have_daemon() {
+        let healthy = match self.will_have_daemon() || self.windows_release().is_some() {
             true => self.start_services().await?,
             false => self.until_healthy().await?,
         };

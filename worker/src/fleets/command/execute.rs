@@ -37,6 +37,22 @@ struct CommandProgress<'a> {
 impl CommandContext<'_> {
     /// Returns how the command ended, as far as that can be known.
     pub(super) async fn execute(&self) -> Result<CommandEnd, AttemptError> {
+        let end = match self.order.is_windows {
+            true => self.execute_on_windows().await?,
+            false => self.execute_with_daemon().await?,
+        };
+        self.log(format!("`{}` {end}", self.order.task.command));
+        Ok(end)
+    }
+
+    pub(super) fn guest_command(&self) -> GuestCommand {
+        match &self.order.task.command {
+            InstanceCommand::Named(name) => GuestCommand::Named(name.clone()),
+            InstanceCommand::Argv(argv) => GuestCommand::Argv(argv.clone()),
+        }
+    }
+
+    async fn execute_with_daemon(&self) -> Result<CommandEnd, AttemptError> {
         let mut progress = CommandProgress {
             start: match self.attempt.number {
                 1 => StartKnowledge::NotRequested,
@@ -50,9 +66,7 @@ impl CommandContext<'_> {
         let end = with_timeout(&**self.clock, limit, self.follow(&mut progress)).await;
         progress.output.flush();
         let overdue = || CommandEnd::Unknown("its instance did not report its completion".into());
-        let end = end.unwrap_or_else(|_| Ok(overdue()))?;
-        self.log(format!("`{}` {end}", self.order.task.command));
-        Ok(end)
+        end.unwrap_or_else(|_| Ok(overdue()))
     }
 
     /// Reconnects until the command has ended or its instance is lost.
@@ -110,10 +124,7 @@ impl CommandContext<'_> {
         let is_known = progress.start == StartKnowledge::Started;
         let request = GuestRequest::Run(GuestRun {
             operation: task.execution.to_string(),
-            command: match &task.command {
-                InstanceCommand::Named(name) => GuestCommand::Named(name.clone()),
-                InstanceCommand::Argv(argv) => GuestCommand::Argv(argv.clone()),
-            },
+            command: self.guest_command(),
             timeout_ms: self.order.timeout.as_millis(),
             attach_only: is_known,
             cancel: false,
@@ -148,7 +159,11 @@ impl CommandContext<'_> {
         }
     }
 
-    fn end_of(&self, outcome: GuestRunOutcome, output: &mut CommandOutput<'_>) -> CommandEnd {
+    pub(super) fn end_of(
+        &self,
+        outcome: GuestRunOutcome,
+        output: &mut CommandOutput<'_>,
+    ) -> CommandEnd {
         let exit = match outcome {
             GuestRunOutcome::Ended(ProcessEnd::Code(0)) => return CommandEnd::Succeeded,
             GuestRunOutcome::Ended(ProcessEnd::Code(code)) => FailedExit::Code(code),

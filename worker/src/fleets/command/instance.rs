@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use oast_daemon::clock::with_timeout;
-use oast_guest_protocol::{GuestMode, GuestRequest};
+use oast_guest_protocol::{GuestMode, GuestRelease, GuestRequest};
 use oast_model::fleet::DeployImage;
 
 use super::{CommandContext, INSTANCE, PAUSE_MAX, PAUSE_MIN, set};
 use crate::fleets::fleet::image_ref;
 use crate::fleets::guest::release::release_message;
 use crate::fleets::provider::{InstanceObservation, OperationTarget, ProvisioningPhase};
+use crate::fleets::run_command::deliver_release;
 use crate::runner::AttemptError;
 use crate::runner::serial_log::copy_serial_log;
 
@@ -27,7 +28,7 @@ pub(super) fn is_down(instance: &InstanceObservation) -> bool {
 }
 
 impl CommandContext<'_> {
-    /// Ends once the instance exists and its daemon has stored the release.
+    /// Ends once the instance exists and has stored the release.
     pub(super) async fn prepare(&self) -> Result<(), AttemptError> {
         let (Some(image), Some(settings)) = (&self.order.image, &self.order.settings) else {
             return Err(AttemptError::failed(
@@ -35,16 +36,13 @@ impl CommandContext<'_> {
             ));
         };
         let release = release_message(settings, &self.attempt.secrets.0);
-        let install = GuestRequest::Install {
-            release: Box::new(release.map_err(AttemptError::errored)?),
-            mode: GuestMode::Serving,
-        };
+        let release = release.map_err(AttemptError::errored)?;
         self.log(format!(
             "starting a temporary instance of {} for `{}` (set {})",
             settings.release, self.order.task.command, self.set
         ));
         let stale = self.create(image).await?;
-        self.deliver(&install, stale).await
+        self.deliver(&release, stale).await
     }
 
     /// Starts the instance unless an earlier attempt has. Returns the etag of one that it replaces.
@@ -54,7 +52,10 @@ impl CommandContext<'_> {
         let image = image_ref(image);
         let prefetched = self.provider.prefetch(&image).await;
         prefetched.map_err(|err| AttemptError::error(&err))?;
-        let identity = self.identity().await?;
+        let identity = match self.order.is_windows {
+            true => None,
+            false => Some(self.identity().await?),
+        };
         let operation = self.operation("ensure");
         let set = self.call(|| self.provider.ensure_set(&operation, &spec));
         let set = set.await?;
@@ -70,7 +71,7 @@ impl CommandContext<'_> {
             if_match: existing_instance.map(|existing_instance| existing_instance.etag.clone()),
             held: false,
             given: None,
-            identity: Some(identity),
+            identity,
             settings: None,
             release_spec: None,
         };
@@ -100,11 +101,11 @@ impl CommandContext<'_> {
         }
     }
 
-    /// Waits for the daemon and sends it the release. Observations with the etag `stale` are older
+    /// Waits for the instance and sends it the release. Observations with the etag `stale` are older
     /// than this attempt's change.
     async fn deliver(
         &self,
-        install: &GuestRequest,
+        release: &GuestRelease,
         stale: Option<String>,
     ) -> Result<(), AttemptError> {
         let (fleet, patience) = (self.order.fleet.name.as_str(), self.order.patience);
@@ -143,10 +144,10 @@ impl CommandContext<'_> {
                 continue;
             }
             self.attempt.lease.permit().await?;
-            match self.daemons.ask(instance, install).await {
-                Ok(_) => return Ok(()),
-                Err(error) if error.is_transient() => obstacle = error.to_string(),
-                Err(error) => return Err(AttemptError::error(&error)),
+            let left = deadline.saturating_sub(self.clock.monotonic());
+            match self.install(instance, release, left).await? {
+                Some(why) => obstacle = why,
+                None => return Ok(()),
             }
         }
         if let Some(instance) = &observation {
@@ -155,6 +156,41 @@ impl CommandContext<'_> {
         Err(AttemptError::failed(format!(
             "its instance was not ready within {patience}: {obstacle}"
         )))
+    }
+
+    /// Tries once to deliver the release. Returns the obstacle if another try may succeed.
+    async fn install(
+        &self,
+        instance: &InstanceObservation,
+        release: &GuestRelease,
+        limit: Duration,
+    ) -> Result<Option<String>, AttemptError> {
+        let mode = GuestMode::Serving;
+        if self.order.is_windows {
+            let release = GuestRelease {
+                instance: self.set.clone(),
+                ..release.clone()
+            };
+            let delivering = deliver_release(self.provider, instance, &release, mode);
+            return match with_timeout(&**self.clock, limit, delivering).await {
+                Ok(Ok(())) => Ok(None),
+                Ok(Err(error)) if error.is_transient() => {
+                    self.clock.sleep(super::windows::RETRY_PAUSE).await;
+                    Ok(Some(error.to_string()))
+                }
+                Ok(Err(error)) => Err(AttemptError::error(&error)),
+                Err(_) => Ok(Some(
+                    "the Run Command with its release did not end".to_owned(),
+                )),
+            };
+        }
+        let release = Box::new(release.clone());
+        let request = GuestRequest::Install { release, mode };
+        match self.daemons.ask(instance, &request).await {
+            Ok(_) => Ok(None),
+            Err(error) if error.is_transient() => Ok(Some(error.to_string())),
+            Err(error) => Err(AttemptError::error(&error)),
+        }
     }
 
     async fn log_serial_console(&self, instance: &InstanceObservation) {

@@ -55,6 +55,7 @@ fn order(stage: CommandStage) -> CommandOrder {
         fleet,
         timeout: TimeSpan::from_secs(60),
         patience: TimeSpan::from_secs(30),
+        is_windows: false,
     }
 }
 

@@ -32,7 +32,10 @@ pub(super) async fn workspace_lines(
         _ if asked.release.contains('+') => {
             Err("it knows versions, but not their settings".to_owned())
         }
-        Some(service) => service.rows(None, &query_of(watch, prefix, asked)).await,
+        Some(service) => {
+            let query = query_of(LogQuery::FLEET_LOGS, (watch, prefix), asked, &[]);
+            service.rows(None, &query).await
+        }
         None => Err("the fleet's worker has no access to it".to_owned()),
     };
     let lines = rows.and_then(|rows| {
@@ -62,12 +65,18 @@ pub(super) async fn workspace_lines(
     found
 }
 
-fn query_of(watch: &FleetWatch, prefix: &str, asked: &v1::TailFleetLogsRequest) -> String {
+/// The query with the request's parameters, and with further ones.
+pub(super) fn query_of(
+    query: LogQuery,
+    (watch, prefix): (&FleetWatch, &str),
+    asked: &v1::TailFleetLogsRequest,
+    further: &[(&str, &str)],
+) -> String {
     let teams = [watch.fleet.team.as_str()]
         .into_iter()
         .chain(watch.owner.as_deref());
     let until_us = Some(asked.until_us).filter(|at| *at > 0);
-    LogQuery::FLEET_LOGS.with(&[
+    let parameters: &[(&str, &str)] = &[
         ("Fleet", watch.fleet.name.as_str()),
         ("Teams", &Vec::from_iter(teams).join(",")),
         ("Prefix", prefix),
@@ -84,10 +93,11 @@ fn query_of(watch: &FleetWatch, prefix: &str, asked: &v1::TailFleetLogsRequest) 
             "Count",
             &asked.tail.unwrap_or(PAST_MAX).min(PAST_MAX).to_string(),
         ),
-    ])
+    ];
+    query.with(&[parameters, further].concat())
 }
 
-fn line_of(row: &[Value]) -> Option<v1::FleetLogLine> {
+pub(super) fn line_of(row: &[Value]) -> Option<v1::FleetLogLine> {
     let [micros, instance, version, process, is_error, text] = row else {
         return None;
     };

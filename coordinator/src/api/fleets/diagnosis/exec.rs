@@ -2,7 +2,7 @@
 
 use futures_util::StreamExt as _;
 use futures_util::stream;
-use oast_ledger::state::Command;
+use oast_ledger::state::{Command, Ledger};
 use oast_model::fleet::{InstanceView, ObservedFleet};
 use oast_model::names::FleetName;
 use oast_model::principal::AccessVerb;
@@ -59,11 +59,18 @@ impl DiagnosisApi {
         let fleet = find_fleet(&view, &name, caller)?;
         caller.may(AccessVerb::Exec, Some(&fleet.spec.team))?;
         let line = command_line(&request)?;
-        let observation = self.diagnosable(&view, fleet)?;
+        let observation = self.observation_if(&view, fleet, &|version| {
+            view.has_daemon(version) || view.has_windows_app(version)
+        })?;
         let instance = match request.instance.as_str() {
-            "" => any_instance(&observation)?,
+            "" => any_instance(&view, &observation)?,
             name => named_instance(&view, fleet, &observation, name)?,
         };
+        if runs_windows(&view, instance) {
+            check_for_windows(&request)?;
+            // The audit log must say that the command ran as SYSTEM.
+            request.root = true;
+        }
         let started = v1::ExecStarted {
             instance: instance.name.to_string(),
             release: release_of(instance),
@@ -140,11 +147,33 @@ fn for_user(
     }))
 }
 
-/// The first instance whose daemon responds, preferably a healthy one.
-fn any_instance(observation: &ObservedFleet) -> Result<&InstanceView, Status> {
+fn runs_windows(view: &Ledger, instance: &InstanceView) -> bool {
+    let version = instance.version.as_ref();
+    version.is_some_and(|version| view.is_windows(version))
+}
+
+/// Refuses what a Run Command cannot do.
+fn check_for_windows(request: &v1::ExecRequest) -> Result<(), Status> {
+    if request.size.is_some() {
+        let message =
+            "a Windows instance has no terminal: give the program after `--`, and pass -n";
+        return Err(status::invalid_field("size", message));
+    }
+    if !request.service.is_empty() {
+        let message = "a Windows instance has no containers: leave out --service";
+        return Err(status::invalid_field("service", message));
+    }
+    Ok(())
+}
+
+/// The first instance that can run a command, preferably a healthy one.
+fn any_instance<'o>(
+    view: &Ledger,
+    observation: &'o ObservedFleet,
+) -> Result<&'o InstanceView, Status> {
     let responds = |one: &&InstanceView| {
         let report = one.guest.as_ref();
-        report.is_some_and(|report| report.unreachable.is_none())
+        report.is_some_and(|report| report.unreachable.is_none()) || runs_windows(view, one)
     };
     let able = observation.instances.iter().filter(responds);
     able.min_by_key(|one| !one.healthy).ok_or_else(|| {

@@ -58,7 +58,20 @@ impl DiagnosisApi {
         let view = self.read_ledger(caller).await?.view;
         let fleet = find_fleet(&view, &name, caller)?;
         check_limits(&params)?;
-        let observation = self.diagnosable(&view, fleet)?;
+        let has_workspace = fleet.spec.log_options().is_some();
+        let observation = self.observation_if(&view, fleet, &|version| {
+            view.has_daemon(version) || has_workspace && view.is_windows(version)
+        })?;
+        let verb = required_verb(&view, fleet, &observation);
+        if caller.may(verb, Some(&fleet.spec.team)).is_err() {
+            let message = "the lines of a Windows fleet can show its secrets, because nothing masks \
+                           them: reading them requires the role `operator`";
+            return Err(status::with_reason(
+                Code::PermissionDenied,
+                "DENIED",
+                message,
+            ));
+        }
         let stored = StoredTails::new(self, caller, &view, &fleet.spec);
         let check = |former: &StoredNames| check_names(&params, &view, fleet, &observation, former);
         if check(&StoredNames::default()).is_err() {
@@ -70,12 +83,20 @@ impl DiagnosisApi {
         params.tail.get_or_insert(TAIL_MAX);
         let needed = FleetPermission {
             fleet: name.clone(),
-            verb: AccessVerb::View,
+            verb,
         };
         let order = Order::Logs(params.clone());
         let end = self.live_state.diagnose(name, order).await?;
         let work = move |sender| send_logs(params, stored, end, sender);
         Ok(self.fleet_stream_to(caller, needed, "fleet-logs", work))
+    }
+}
+
+/// What a reader must be allowed. Only the guest daemon masks secrets.
+fn required_verb(view: &Ledger, fleet: &FleetRecord, observation: &ObservedFleet) -> AccessVerb {
+    match view.windows_versions(fleet, Some(observation)).is_empty() {
+        true => AccessVerb::View,
+        false => AccessVerb::Rollout,
     }
 }
 

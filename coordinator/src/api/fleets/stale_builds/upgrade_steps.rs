@@ -25,6 +25,9 @@ const SYSLOG: &str = "if it has a syslog daemon, that gets secrets unmasked: run
 const UNIT_MEMORY: &str = "on a local cloud with cgroup v2, its units' `MemoryMax` now applies without \
     `local.memory` too: raise a limit that they exceed";
 
+const WINDOWS: &str = "a program in one of its steps may have failed unnoticed: run the pipeline and its \
+    parents again, and list the failures that you intend in `exitCodes`";
+
 const APPROVAL: &str = "no author of an added commit or changed setting can approve the next one: \
     keep another operator";
 const GATES: &str = "webhook and query gates are now asked until a rollout ends: make sure that they \
@@ -77,13 +80,24 @@ pub(super) fn unlimited_fleet_step(app: Option<&AppSpec>) -> Option<&'static str
     has_unit.then_some(UNIT_MEMORY)
 }
 
+/// The step for a Windows image with these layers, without those of its stages.
+pub(super) fn windows_step(layers: &[KeyParts]) -> Option<&'static str> {
+    let is_unchecked = |parts: &KeyParts| {
+        let is_step = parts.keys().any(|name| name.starts_with("step."));
+        is_step && !parts.contains_key(LayerRecord::WINDOWS_PART)
+    };
+    layers.iter().any(is_unchecked).then_some(WINDOWS)
+}
+
 /// Whether these layers show that a worker before 0.3.0 built them.
 pub(super) fn is_old_build(layers: &[KeyParts]) -> bool {
-    let is_dated = |parts: &KeyParts| parts.contains_key(LayerRecord::DATES_PART);
+    let is_newer = |parts: &KeyParts| {
+        parts.contains_key(LayerRecord::DATES_PART) || parts.contains_key(LayerRecord::WINDOWS_PART)
+    };
     let app = layers.iter().rfind(|parts| parts.contains_key("step.app"));
     let has_old_app = app.is_some_and(|parts| !parts.contains_key(NEWER_APP_PART));
     let is_telling = |parts: &KeyParts| parts.contains_key("step.copy") || has_old_boot(parts);
-    !layers.iter().any(is_dated) && (has_old_app || layers.iter().any(is_telling))
+    !layers.iter().any(is_newer) && (has_old_app || layers.iter().any(is_telling))
 }
 
 fn has_old_boot(parts: &KeyParts) -> bool {
@@ -160,6 +174,7 @@ mod tests {
                 vec![],
             ),
             ("booted system=2", command, vec![]),
+            ("step.app=true;windows scripts=1", command, vec![]),
             ("step.copy=.;file dates=from the clock", php, vec![]),
         ] {
             let text = format!(
@@ -175,6 +190,18 @@ mod tests {
             let step = unlimited_fleet_step(pipeline.app.as_deref());
             assert_eq!(step.is_some(), services != command);
         }
+    }
+
+    #[test]
+    fn a_windows_image_is_suspect_while_one_of_its_steps_is_unchecked() {
+        let layer = |names: &[&str]| -> KeyParts {
+            let parts = names.iter().map(|name| ((*name).to_owned(), String::new()));
+            parts.collect()
+        };
+        let (base, old) = (layer(&["base"]), layer(&["step.run"]));
+        let new = layer(&["step.run", LayerRecord::WINDOWS_PART]);
+        assert_eq!(windows_step(&[base.clone(), new.clone()]), None);
+        assert_eq!(windows_step(&[base, old, new]), Some(WINDOWS));
     }
 
     #[test]

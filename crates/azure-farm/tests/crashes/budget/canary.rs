@@ -109,7 +109,7 @@ impl CanaryCase {
 
 impl Town<'_> {
     /// An attempt that is in contact with the leader for a day.
-    fn attempt(&self, number: u64) -> TaskAttempt {
+    pub(super) fn attempt(&self, number: u64) -> TaskAttempt {
         let contact = LeaderContact::new(Arc::new(self.clock.clone()), Duration::from_secs(1));
         contact.confirm(self.clock.monotonic(), Duration::from_secs(24 * 3600));
         let token = Seq::from_u64(number);

@@ -327,6 +327,7 @@ impl Ledger {
             settings: None,
             timeout: execution.map_or(APP_COMMAND_TIMEOUT, |one| one.timeout),
             patience: fleet.strategy.healthy_deadline.max(PATIENCE_MIN),
+            is_windows: execution.is_some_and(|one| self.has_windows_app(&one.release.version)),
         };
         if command.stage == CommandStage::Prepare
             && let Some(execution) = execution.filter(|one| one.ended.is_none())
@@ -456,7 +457,10 @@ fn check_manual(
         }
         InstanceCommand::Argv(argv) => {
             check_argv(argv)?;
-            if !ledger.app_of(version).is_some_and(|app| app.has_daemon()) {
+            if !ledger
+                .app_of(version)
+                .is_some_and(|app| app.has_processes())
+            {
                 return refuse(format!(
                     "{version} cannot run commands: add `app` with a service or command to its pipeline"
                 ));

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use oast_model::fleet::{DaemonVersion, ObservedFleet, VersionRef};
 use oast_model::ids::LeaseToken;
 use oast_model::names::FleetName;
-use oast_model::pipeline::AppSpec;
+use oast_model::pipeline::{AppSpec, OsFamily};
 use oast_model::reason::ReasonCode;
 use oast_model::resource::{FleetSpec, HealthProbe};
 use oast_model::task::{CommandStage, TaskKind};
@@ -71,8 +71,41 @@ impl Ledger {
         !self.has_daemon(version) && fleet.good.as_ref().is_none_or(|good| self.has_daemon(good))
     }
 
+    /// Whether a version's image runs Windows.
+    pub fn is_windows(&self, version: &VersionRef) -> bool {
+        let record = self.versions.get(version);
+        let disk = record.and_then(|record| record.image.azure.as_ref());
+        disk.is_some_and(|disk| disk.os == OsFamily::Windows)
+    }
+
+    /// Whether a version has services or commands on Windows.
+    pub fn has_windows_app(&self, version: &VersionRef) -> bool {
+        self.app_of(version).is_some_and(AppSpec::is_for_windows)
+    }
+
     /// The versions with a guest daemon that a fleet runs or moves between.
     pub fn daemon_versions(
+        &self,
+        fleet: &FleetRecord,
+        observation: Option<&ObservedFleet>,
+    ) -> Vec<VersionRef> {
+        let mut versions = self.present_versions(fleet, observation);
+        versions.retain(|one| self.may_have_daemon(fleet, one));
+        versions
+    }
+
+    /// The versions with Windows that a fleet runs or moves between.
+    pub fn windows_versions(
+        &self,
+        fleet: &FleetRecord,
+        observation: Option<&ObservedFleet>,
+    ) -> Vec<VersionRef> {
+        let mut versions = self.present_versions(fleet, observation);
+        versions.retain(|one| self.is_windows(one));
+        versions
+    }
+
+    fn present_versions(
         &self,
         fleet: &FleetRecord,
         observation: Option<&ObservedFleet>,
@@ -85,10 +118,7 @@ impl Ledger {
             .into_iter()
             .flat_map(|observation| &observation.instances);
         versions.extend(instances.filter_map(|view| view.version.as_ref()));
-        let with_daemon = versions
-            .into_iter()
-            .filter(|one| self.may_have_daemon(fleet, one));
-        with_daemon.cloned().collect()
+        versions.into_iter().cloned().collect()
     }
 
     /// The same versions for a batch, which must know how long their services may take to stop.
@@ -103,6 +133,34 @@ impl Ledger {
         versions.filter_map(describe).collect()
     }
 
+    /// The first key of a fleet that needs the guest daemon or Linux, if the version has Windows services.
+    pub(crate) fn windows_mismatch(
+        &self,
+        fleet: &FleetSpec,
+        version: &VersionRef,
+    ) -> Option<String> {
+        let scales_by_cpu = fleet.scale.as_ref().is_some_and(|one| one.cpu.is_some());
+        let fix = if !self.has_windows_app(version) {
+            return None;
+        } else if fleet.health.command.is_some() {
+            "replace `health.command` by `health.http` or `health.tcp`"
+        } else if fleet.probe() == HealthProbe::Daemon {
+            "add `health.http` or `health.tcp`"
+        } else if scales_by_cpu {
+            "replace `scale.cpu` by `scale.prometheus` or `scale.schedule`"
+        } else if fleet.metrics.is_some() {
+            "remove `metrics`, and let Prometheus read that endpoint"
+        } else if fleet.workers.is_some() {
+            "remove `workers`, which requires Linux"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "{version} runs Windows, which has no guest daemon: in fleet `{}`, {fix}",
+            fleet.name
+        ))
+    }
+
     /// Why a fleet could never reach an instance of this version, or find it healthy.
     pub(crate) fn health_mismatch(
         &self,
@@ -111,6 +169,9 @@ impl Ledger {
     ) -> Option<ReasonCode> {
         if let Some(problem) = self.missing_port(fleet, version) {
             return Some(problem);
+        }
+        if let Some(message) = self.windows_mismatch(fleet, version) {
+            return Some(ReasonCode::Rejected { message });
         }
         (fleet.probe() == HealthProbe::Daemon && !self.has_daemon(version)).then(|| {
             let message = format!(

@@ -367,7 +367,7 @@ impl Ledger {
         let record = self.revision(fleet, release.revision);
         let (mut secrets, mut references) = (BTreeMap::new(), BTreeMap::new());
         for (name, pinned) in &record.secrets {
-            if app.has_daemon() {
+            if app.has_processes() {
                 secrets.insert(name.clone(), pinned.version);
             } else if let Some(reference) = &pinned.reference {
                 references.insert(name.clone(), reference.clone());

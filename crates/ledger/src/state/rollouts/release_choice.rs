@@ -18,7 +18,7 @@ use oast_model::feature::Feature;
 use oast_model::fleet::VersionRef;
 use oast_model::ids::RolloutId;
 use oast_model::names::{FleetName, SecretName};
-use oast_model::pipeline::{AppSpec, OsFamily};
+use oast_model::pipeline::AppSpec;
 use oast_model::release::user_data::user_data_size;
 use oast_model::release::{
     RELEASE_SECRETS_MAX, ReleaseRef, SettingChange, SettingsMismatch, SettingsProblem,
@@ -201,13 +201,8 @@ impl<'a> Chooser<'a> {
     fn takes_settings(&self) -> bool {
         let is_on_azure = self.fleet.spec.provider == ProviderKind::Azure;
         let app = self.ledger.app_of(self.version);
-        app.is_some_and(|app| app.has_daemon() || is_on_azure) || self.is_windows()
-    }
-
-    fn is_windows(&self) -> bool {
-        let record = self.ledger.versions.get(self.version);
-        let disk = record.and_then(|record| record.image.azure.as_ref());
-        disk.is_some_and(|disk| disk.os == OsFamily::Windows)
+        app.is_some_and(|app| app.has_daemon() || is_on_azure)
+            || self.ledger.is_windows(self.version)
     }
 
     fn check(&self, content: &RevisionRecord) -> Result<(), SettingsMismatch> {
@@ -246,13 +241,13 @@ impl<'a> Chooser<'a> {
             mismatches.push(SettingsMismatch::UnknownSecrets(unknown));
         }
         let mut secrets = content.secrets.iter();
-        if !app.has_daemon()
+        if !app.has_processes()
             && let Some((name, _)) = secrets.find(|(_, pinned)| pinned.reference.is_none())
         {
             mismatches.push(SettingsMismatch::StoredSecret(name.clone()));
         }
         if let Some(azure) = &self.fleet.spec.azure {
-            let settings = (!app.has_daemon()).then_some(&content.settings);
+            let settings = (!app.has_processes()).then_some(&content.settings);
             let reference = |name: &SecretName| content.secrets.get(name)?.reference.clone();
             let size = user_data_size(azure, settings, reference);
             if size > USER_DATA_MAX {
@@ -267,8 +262,13 @@ impl<'a> Chooser<'a> {
             Some(self.ledger.secret_values.get(&id)?.data.len() / 4 * 3)
         };
         let uses = content.settings.values().filter_map(SettingValue::secret);
-        if uses.filter_map(size).sum::<usize>() > RELEASE_SECRETS_MAX {
+        let secret_bytes: usize = uses.filter_map(size).sum();
+        if secret_bytes > RELEASE_SECRETS_MAX {
             mismatches.push(SettingsMismatch::TooLarge);
+        }
+        if app.is_for_windows() {
+            let obstacle = content.settings.windows_obstacle(secret_bytes);
+            mismatches.extend(obstacle.map(SettingsMismatch::Windows));
         }
         mismatches
     }

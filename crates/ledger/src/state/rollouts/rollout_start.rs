@@ -230,6 +230,12 @@ fn unmeasured_version(
         .chain(&rollout_request.gates)
         .any(|gate| matches!(gate, RolloutGate::Compare(gate) if gate.is_built_in));
     (is_compared && rollout_request.run.is_some() && !ledger.has_daemon(&rollout_request.version)).then(|| {
+        if ledger.has_windows_app(&rollout_request.version) {
+            return format!(
+                "the gate `compare` of fleet `{}` needs the guest daemon, but {} runs Windows: use `logErrors`, or give the gate `errors` and `requests`",
+                fleet.spec.name, rollout_request.version
+            );
+        }
         format!(
             "the gate `compare` of fleet `{}` measures services, but {} has none: add `app.services` to the pipeline, or give the gate `errors` and `requests`",
             fleet.spec.name, rollout_request.version

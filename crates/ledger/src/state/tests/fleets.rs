@@ -6,3 +6,4 @@ mod replaced;
 pub(super) mod scaling;
 pub(super) mod service_health;
 mod teardown;
+mod windows;

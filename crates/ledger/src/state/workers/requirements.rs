@@ -8,7 +8,7 @@
 use oast_model::class::{GuestKind, TaskClass};
 use oast_model::feature::{Feature, FeatureSet, UsesFeatures};
 use oast_model::names::RepositoryName;
-use oast_model::pipeline::{BakeEngine, BakeSpec, BaseImage, Pipeline};
+use oast_model::pipeline::{BakeEngine, BakeSpec, BaseImage, OsFamily, Pipeline, StepAction};
 use oast_model::resource::{ProviderKind, hosted_repository_name};
 use oast_model::task::{BatchAction, RunOrigin, Task, TaskKind, TaskOwner};
 
@@ -88,6 +88,9 @@ impl Ledger {
         if self.must_search_for_secrets(task) {
             features = features.union(FeatureSet::from_iter([Feature::StrictImages]));
         }
+        if self.has(Feature::WindowsServices) && self.may_bake_windows_exec(task) {
+            features.insert(Feature::WindowsServices);
+        }
         if matches!(task.kind, TaskKind::Replicate(_)) {
             features.insert(Feature::FastCopies);
         }
@@ -127,6 +130,16 @@ impl Ledger {
             }
         }
         features
+    }
+
+    /// Whether a bake may have an `exec` step on Windows, which earlier workers pass without running it.
+    fn may_bake_windows_exec(&self, task: &Task) -> bool {
+        let bake = self.pipeline_of(task).map(|pipeline| &pipeline.bake);
+        let bake = bake.filter(|bake| bake.declared_os() != Some(OsFamily::Linux));
+        let mut steps = bake.into_iter().flat_map(|bake| &bake.steps);
+        matches!(task.kind, TaskKind::Bake)
+            && steps
+                .any(|step| matches!(&step.action, StepAction::Run(run) if !run.exec.is_empty()))
     }
 
     /// Whether a secret in a layer must fail this task. Earlier workers do not search for one.

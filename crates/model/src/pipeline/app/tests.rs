@@ -66,7 +66,7 @@ fn mistakes_in_an_app_are_named() {
         ("needs: [A]".to_owned(), "neither services nor commands"),
         (
             "services: { web: {} }".to_owned(),
-            "requires `command`, `stage` or `unit`",
+            "requires `command`, `stage`, `unit` or `site`",
         ),
         (
             "services: { web: id }".to_owned(),
@@ -115,9 +115,20 @@ fn mistakes_in_an_app_are_named() {
 }
 
 #[test]
-fn a_windows_app_may_have_needs_but_no_services_or_commands() {
-    assert_rejected(WINDOWS, APP, "Windows images cannot have `app.services`");
-    assert_rejected(WINDOWS, APP, "Windows images cannot have `app.commands`");
+fn a_windows_app_has_a_directory_with_a_drive_and_no_daemon() {
+    assert_rejected(WINDOWS, APP, "requires a `workdir` with a drive");
+    let keys = APP.replace("/srv/till", r"C:\till");
+    assert_rejected(LINUX, &keys, "is a Windows path");
+    assert_rejected(
+        LINUX,
+        "app: { services: { a: { site: b } } }",
+        "a site of IIS",
+    );
+    let pipeline = parsed(WINDOWS, &keys).into_result().expect("valid");
+    assert_eq!(pipeline.since(), 5);
+    let app = pipeline.app.expect("an app");
+    assert!(app.is_for_windows() && !app.has_daemon());
+
     let mut pipeline = parsed(WINDOWS, "app: { needs: [A] }").value.expect("valid");
     expand_app(&mut pipeline);
     assert!(pipeline.bake.steps.is_empty());

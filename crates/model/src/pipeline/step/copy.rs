@@ -29,7 +29,7 @@ pub struct CopyFiles {
     #[key(skip)]
     pub from: String,
     /// Absolute destination path in the image. For a directory, its content is copied here.
-    #[key(TextRule::Target)]
+    #[key(TextRule::ImagePath)]
     pub to: String,
     /// Octal permissions of the copied files, such as `"0644"`. Default: those of the source.
     ///

@@ -10,12 +10,17 @@ use super::{
 };
 use crate::document::YamlValue;
 use crate::format::*;
+use crate::pipeline::{OsFamily, WindowsShell};
 use crate::units::TimeSpan;
 
 /// The default timeout of a step.
 pub const RUN_TIMEOUT: TimeSpan = TimeSpan::from_secs(30 * 60);
 /// The default interpreter. With `-e`, the first failing command fails the step.
 pub const SHELL: &str = "/bin/sh -e";
+const SHELL_PATTERN: &str = "^/|^(cmd|[Pp]ower[Ss]hell)([.]exe)?$";
+/// The exit code with which a Windows installer succeeds and asks for a restart. The VM restarts
+/// after every step.
+const RESTART_REQUIRED: u32 = 3010;
 /// The largest exit code. Windows installers use codes above 255.
 const EXIT_CODE_MAX: u32 = 65_535;
 /// Directories that the sandbox mounts itself, so they cannot hold a cache.
@@ -47,8 +52,9 @@ pub struct RunStep {
     #[key(TextRule::Command, read = read_command, default, omit, short)]
     pub command: String,
     /// Absolute path of the interpreter, with its arguments. Default: the script's `#!` line,
-    /// otherwise `/bin/sh -e`.
-    #[key(FixedText(read_shell), default = SHELL.to_owned(), omit = SHELL, extend = pattern_schema("^/"))]
+    /// otherwise `/bin/sh -e`. On Windows, `cmd` or the default `powershell`.
+    #[key(FixedText(read_shell), default = SHELL.to_owned(), omit = SHELL, extend = pattern_schema(SHELL_PATTERN))]
+    #[since(Feature::WindowsServices, unless = |shell: &String| WindowsShell::named(shell).is_none())]
     pub shell: String,
     /// Maximum duration of the step.
     #[key(STEP_DURATION, default = RUN_TIMEOUT)]
@@ -83,7 +89,7 @@ pub struct RunStep {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[key(ENVIRONMENT)]
     pub env: BTreeMap<String, String>,
-    /// Exit codes that count as success. Default: only 0.
+    /// Exit codes that count as success. Default: 0, and on Windows also 3010.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[key(ListOf(NumberIn("an exit code", 0, EXIT_CODE_MAX)))]
     pub exit_codes: Vec<u32>,
@@ -135,6 +141,15 @@ impl RunStep {
             container: None,
             login: None,
             launcher: None,
+        }
+    }
+
+    /// The exit codes that count as success on this system.
+    pub fn success_codes(&self, os: OsFamily) -> &[u32] {
+        match (self.exit_codes.as_slice(), os) {
+            ([], OsFamily::Linux) => &[0],
+            ([], OsFamily::Windows) => &[0, RESTART_REQUIRED],
+            (codes, _) => codes,
         }
     }
 
@@ -263,14 +278,14 @@ fn check_args(reader: &mut DocumentReader, node: &YamlNode, _: &[String], chosen
 
 fn read_shell(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let text = reader.fixed(node, "a shell")?;
-    if text.starts_with('/') {
+    if text.starts_with('/') || WindowsShell::named(text).is_some() {
         return Some(text.to_owned());
     }
     let message = format!(
         "the shell `{}` is not an absolute path",
         shorten_for_message(text)
     );
-    let hint = format!("use `{SHELL}` or `/bin/bash -e`");
+    let hint = format!("use `{SHELL}` or `/bin/bash -e`; on Windows, use `cmd` or `powershell`");
     reader.error_hint(DiagnosticCode::Path, node.place, message, hint);
     None
 }

@@ -80,7 +80,7 @@ impl InstanceReplacement<'_, '_> {
     /// Whether the instance has a daemon once this batch has changed it.
     pub(super) fn will_have_daemon(&self) -> bool {
         match self.work.image {
-            Some(_) => self.work.release.is_some(),
+            Some(_) => self.work.identity.is_some(),
             None => (self.latest()).is_some_and(|seen| self.daemon_of(&seen).is_some()),
         }
     }
@@ -99,6 +99,9 @@ impl InstanceReplacement<'_, '_> {
 
     /// Returns `None` if the instance holds another release.
     async fn until_services_run(&self) -> Result<Option<InstanceObservation>, InstanceFailure> {
+        if let Some(release) = self.windows_release() {
+            return self.until_windows_services_run(&release).await;
+        }
         let (clock, limit) = (&self.work.executor.clock, self.work.batch.healthy_deadline);
         let deadline = clock.monotonic() + limit;
         let left = || deadline.saturating_sub(clock.monotonic());
@@ -211,7 +214,7 @@ impl InstanceReplacement<'_, '_> {
         }
     }
 
-    fn wanted_mode(&self) -> GuestMode {
+    pub(super) fn wanted_mode(&self) -> GuestMode {
         match self.work.batch.order.held {
             true => GuestMode::Standby,
             false => GuestMode::Serving,
@@ -265,6 +268,10 @@ impl InstanceReplacement<'_, '_> {
         mode: GuestMode,
         stays: bool,
     ) -> Result<(), AttemptError> {
+        if let Some(app) = self.windows_app_of(observation) {
+            let stopping = self.stop_windows_services(observation, app, (mode, stays));
+            return stopping.await;
+        }
         let (batch, clock) = (self.work.batch, &self.work.executor.clock);
         let known_daemon = self.daemon_of(observation);
         // A drifted instance may run a version with a daemon that the order does not name.
@@ -312,7 +319,7 @@ impl InstanceReplacement<'_, '_> {
     }
 }
 
-fn describe_mode_change(mode: GuestMode) -> &'static str {
+pub(super) fn describe_mode_change(mode: GuestMode) -> &'static str {
     match mode {
         GuestMode::Serving => "resume the services",
         GuestMode::Standby => "stop the services that serve no port",

@@ -274,6 +274,7 @@ async fn the_watcher_merges_the_daemons_status_and_keeps_its_stream_across_watch
             daemons: app_versions(),
             checks: Default::default(),
             keeps_probes: false,
+            windows_versions: Vec::new(),
             contents: Vec::new(),
         };
         observer.watch(vec![wire::ObserveFleet {
@@ -377,6 +378,7 @@ async fn many_streams_share_one_ticket_and_their_figures_are_published_on_reques
         daemons: app_versions(),
         checks: Default::default(),
         keeps_probes: false,
+        windows_versions: Vec::new(),
         contents: Vec::new(),
     };
     let streams = StatusStreams::new(daemons, app.bench.farm.process.tasks.clone());

@@ -127,7 +127,7 @@ impl Ledger {
             azure: (bake.engine == BakeEngine::AzureVm).then(|| AzureDisk {
                 snapshot: String::new(),
                 region: String::new(),
-                os: Default::default(),
+                os: bake.declared_os().unwrap_or_default(),
             }),
             ancestry: Some(Box::new(ImageAncestry {
                 base,

@@ -1,0 +1,7 @@
+//! The rules of Windows for paths and command lines, and calls of PowerShell scripts.
+
+mod path;
+mod powershell;
+
+pub use path::{check_file_name, check_path, check_tree, has_drive, native_path};
+pub use powershell::{PowerShellValue, command_line, script_call};
