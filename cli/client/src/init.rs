@@ -18,6 +18,7 @@ mod recipe;
 mod repository;
 mod requirement;
 mod web_server;
+mod windows;
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -68,6 +69,9 @@ pub struct Args {
     /// Bake this Packer template (a file or directory)
     #[arg(long, value_name = "TEMPLATE")]
     from_packer: Option<PathBuf>,
+    /// Run an ASP.NET Core project in IIS on Azure, instead of on Linux
+    #[arg(long, conflicts_with_all = ["project", "base", "listen", "domain", "from_packer"])]
+    windows: bool,
 }
 
 /// Writes the missing files and reports the result for each.
@@ -169,6 +173,16 @@ fn draft_files(args: &Args, folder: &Path) -> anyhow::Result<InitDraft> {
             farm: None,
             run_arguments: Vec::new(),
             advice: below_top.into_iter().chain(note).chain([next]).collect(),
+        });
+    }
+    if args.windows {
+        let (pipeline, advice) = windows::windows_pipeline(&target, &files)
+            .map_err(|why| anyhow::anyhow!("cannot write a pipeline for Windows: {why}"))?;
+        return Ok(InitDraft {
+            pipeline,
+            farm: None,
+            run_arguments: run_arguments_in(prefix),
+            advice: below_top.into_iter().chain(advice).collect(),
         });
     }
     let (recipe, mut advice) = project::detect_recipe(&files, target.release, args.project)?;

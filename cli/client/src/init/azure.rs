@@ -9,6 +9,7 @@ use oast_platform::paths::canonicalize;
 use super::documents::{self, InitTarget};
 use super::recipe::{AppRecipe, yaml_scalar};
 use super::repository::RepositoryFiles;
+use super::windows::IIS_PORT;
 use super::{has_master_branch, name_of, project, run_arguments_in, write_files};
 use crate::checkout::CheckoutPlace;
 use crate::fail::CliError;
@@ -75,7 +76,18 @@ impl AzureDraft {
         let (recipe, mut advice) = project::detect_recipe(&files, target.release, None)?;
         advice.extend(files.take_notes());
         advice.retain(|line| !(site.has_database && line.contains(project::MIGRATIONS_NOTE)));
+        let services = own
+            .and_then(|own| own.app.as_ref())
+            .map(|app| &app.services);
+        let has_site = services.is_some_and(|all| all.values().any(|one| one.site.is_some()));
         let recipe = match (recipe, own) {
+            _ if has_site => {
+                advice.clear();
+                AppRecipe {
+                    port: Some(IIS_PORT),
+                    ..AppRecipe::default()
+                }
+            }
             (Some(recipe), _) => recipe,
             (None, Some(_)) => {
                 advice = vec![format!(

@@ -82,7 +82,7 @@ pub(super) fn indent_lines(lines: &[String]) -> String {
     lines.flat_map(|line| ["  ", line, "\n"]).collect()
 }
 
-fn stage_keys(target: &InitTarget<'_>, stage: &RecipeStage) -> Vec<String> {
+pub(super) fn stage_keys(target: &InitTarget<'_>, stage: &RecipeStage) -> Vec<String> {
     let prefix = target.prefix;
     let mut lines = vec![match &stage.from {
         RecipeBase::Debian => format!("from: {}", target.release.name()),

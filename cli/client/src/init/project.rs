@@ -1,7 +1,7 @@
 //! Recognizes how a repository is built. Each module below makes the recipe for one kind.
 
 mod dockerfile;
-mod dotnet;
+pub(super) mod dotnet;
 mod go;
 mod java;
 mod node;

@@ -15,6 +15,7 @@ fn args(folder: &Path) -> Args {
         listen: SocketAddr::from(([127, 0, 0, 1], 8081)),
         domain: None,
         from_packer: None,
+        windows: false,
     }
 }
 

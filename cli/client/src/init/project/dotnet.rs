@@ -8,54 +8,122 @@ use crate::init::{pin, requirement};
 const IMAGES: &str = "mcr.microsoft.com/dotnet";
 const PORT: u16 = 8080;
 
-pub(super) fn dotnet_recipe(files: &RepositoryFiles) -> Result<AppRecipe, String> {
-    let mut projects = files.sources(&[".csproj", ".fsproj"]);
-    projects.retain(|path| {
-        let text = files.text(path);
-        text.contains("Microsoft.NET.Sdk.Web\"") && !text.contains("Microsoft.NET.Test.Sdk")
-    });
-    // A solution's site comes before the APIs that it calls.
-    projects.sort_by_key(|path| {
-        let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
-        let pages = ["Pages", "Views", "Components"];
-        files.subdirectory(folder).first(&pages).is_none()
-    });
-    let (project, others) = projects
-        .split_first()
-        .ok_or("no project uses Microsoft.NET.Sdk.Web")?;
-    let settings = project_settings(files, project);
-    let frameworks = xml_value(&settings, "TargetFramework")
-        .or_else(|| xml_value(&settings, "TargetFrameworks"));
-    let frameworks = frameworks.unwrap_or_default().split(';').map(str::trim);
-    let frameworks = frameworks
-        .filter(|name| !name.contains('-'))
-        .filter_map(|name| {
-            let numbers =
-                requirement::version_numbers(name.trim_start_matches(char::is_alphabetic));
-            Some((<[u32; 2]>::try_from(numbers).ok()?, name))
+/// The web project of a repository, with the stage that publishes it to /out.
+pub(in crate::init) struct PublishedProject {
+    pub(in crate::init) build: RecipeStage,
+    /// The version of .NET that it needs.
+    pub(in crate::init) version: [u32; 2],
+    /// The name of its assembly.
+    name: String,
+    /// What the user should check.
+    pub(in crate::init) notes: Vec<String>,
+}
+
+impl PublishedProject {
+    pub(in crate::init) fn find(
+        files: &RepositoryFiles,
+        is_for_windows: bool,
+    ) -> Result<PublishedProject, String> {
+        let mut projects = files.sources(&[".csproj", ".fsproj"]);
+        projects.retain(|path| {
+            let text = files.text(path);
+            text.contains("Microsoft.NET.Sdk.Web\"") && !text.contains("Microsoft.NET.Test.Sdk")
         });
-    let (version, framework) = frameworks.max().ok_or_else(|| {
-        format!(
-            "{} has no TargetFramework for Linux, such as net8.0",
+        // A solution's site comes before the APIs that it calls.
+        projects.sort_by_key(|path| {
+            let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
+            let pages = ["Pages", "Views", "Components"];
+            files.subdirectory(folder).first(&pages).is_none()
+        });
+        let (project, others) = projects
+            .split_first()
+            .ok_or("no project uses Microsoft.NET.Sdk.Web")?;
+        let settings = project_settings(files, project);
+        let frameworks = xml_value(&settings, "TargetFramework")
+            .or_else(|| xml_value(&settings, "TargetFrameworks"));
+        let frameworks = frameworks.unwrap_or_default().split(';').map(str::trim);
+        let frameworks = frameworks
+            .filter(|name| {
+                name.split_once('-')
+                    .is_none_or(|(_, system)| is_for_windows && system.starts_with("windows"))
+            })
+            .filter_map(|name| {
+                let version = name
+                    .split('-')
+                    .next()?
+                    .trim_start_matches(char::is_alphabetic);
+                let numbers = requirement::version_numbers(version);
+                Some((<[u32; 2]>::try_from(numbers).ok()?, name))
+            });
+        let (version, framework) = frameworks.max().ok_or_else(|| {
+            format!(
+                "{} has no TargetFramework that Linux can build, such as net8.0",
+                project.escape_debug()
+            )
+        })?;
+
+        let mut build = RecipeStage::with_tools(
+            Some(format!("{IMAGES}/sdk:{}", sdk_tag(files, version))),
+            &[],
+        );
+        build.step("env: { DOTNET_CLI_TELEMETRY_OPTOUT: \"1\" }");
+        build.step("workdir: /app");
+        build.copy_source(&[], None);
+        // A compiler server would outlive the step.
+        // On Windows, web.config must start `dotnet`, and not a program for Linux.
+        let target = match (is_for_windows, framework.contains('-')) {
+            (true, true) => " -p:UseAppHost=false -p:EnableWindowsTargeting=true",
+            (true, false) => " -p:UseAppHost=false",
+            (false, _) => "",
+        };
+        let publish = format!(
+            "dotnet publish {} -c Release -f {} -o /out -p:UseSharedCompilation=false -nodeReuse:false{target}",
+            shell_word(project),
+            shell_word(framework)
+        );
+        build.run(&publish, Some("/root/.nuget/packages"));
+
+        let file = project.rsplit('/').next().unwrap_or_default();
+        let name = xml_value(&settings, "AssemblyName").filter(|name| !name.contains('$'));
+        let name = name.unwrap_or(&file[..file.len() - ".csproj".len()]);
+        let mut notes = Vec::new();
+        notes.push(format!(
+            "the service has only the files that {} publishes",
             project.escape_debug()
-        )
-    })?;
-
-    let mut build = RecipeStage::with_tools(
-        Some(format!("{IMAGES}/sdk:{}", sdk_tag(files, version))),
-        &[],
+        ));
+        let configuration = format!("{}appsettings.json", &project[..project.len() - file.len()]);
+        if files
+            .text(&configuration)
+            .to_lowercase()
+            .contains("(localdb)")
+        {
+            notes.push(format!(
+            "{} connects to LocalDB, which runs only on a Windows desktop; name another server in the \
+             fleet's `settings`, as ConnectionStrings__NAME",
+            configuration.escape_debug()
+        ));
+        }
+        notes.extend(
+        others
+            .iter()
+            .map(|path| format!("the web project {} is not deployed; to deploy it instead, put its names into `dotnet publish` and `command`", path.escape_debug())),
     );
-    build.step("env: { DOTNET_CLI_TELEMETRY_OPTOUT: \"1\" }");
-    build.step("workdir: /app");
-    build.copy_source(&[], None);
-    // A compiler server would outlive the step.
-    let publish = format!(
-        "dotnet publish {} -c Release -f {} -o /out -p:UseSharedCompilation=false -nodeReuse:false",
-        shell_word(project),
-        shell_word(framework)
-    );
-    build.run(&publish, Some("/root/.nuget/packages"));
+        Ok(PublishedProject {
+            build,
+            version,
+            name: name.to_owned(),
+            notes,
+        })
+    }
+}
 
+pub(super) fn dotnet_recipe(files: &RepositoryFiles) -> Result<AppRecipe, String> {
+    let PublishedProject {
+        build,
+        version,
+        name,
+        notes,
+    } = PublishedProject::find(files, false)?;
     let [major, minor] = version;
     let mut runtime =
         RecipeStage::with_tools(Some(format!("{IMAGES}/aspnet:{major}.{minor}")), &[]);
@@ -71,9 +139,6 @@ pub(super) fn dotnet_recipe(files: &RepositoryFiles) -> Result<AppRecipe, String
         runtime,
         ..AppRecipe::default()
     };
-    let file = project.rsplit('/').next().unwrap_or_default();
-    let name = xml_value(&settings, "AssemblyName").filter(|name| !name.contains('$'));
-    let name = name.unwrap_or(&file[..file.len() - ".csproj".len()]);
     // Unlike the variable, the argument also overrides `Urls` in appsettings.json.
     let urls = format!("http://0.0.0.0:{PORT}");
     recipe
@@ -81,30 +146,10 @@ pub(super) fn dotnet_recipe(files: &RepositoryFiles) -> Result<AppRecipe, String
         .step(format!("env: {{ ASPNETCORE_URLS: \"{urls}\" }}"));
     recipe.serve(
         "web",
-        format!("dotnet {}.dll --urls {urls}", shell_word(name)),
+        format!("dotnet {}.dll --urls {urls}", shell_word(&name)),
     );
     recipe.listen_on(PORT);
-    recipe.notes.push(format!(
-        "the service has only the files that {} publishes",
-        project.escape_debug()
-    ));
-    let configuration = format!("{}appsettings.json", &project[..project.len() - file.len()]);
-    if files
-        .text(&configuration)
-        .to_lowercase()
-        .contains("(localdb)")
-    {
-        recipe.notes.push(format!(
-            "{} connects to LocalDB, which runs only on Windows; name another server in the \
-             fleet's `settings`, as ConnectionStrings__NAME",
-            configuration.escape_debug()
-        ));
-    }
-    recipe.notes.extend(
-        others
-            .iter()
-            .map(|path| format!("the web project {} is not deployed; to deploy it instead, put its names into `dotnet publish` and `command`", path.escape_debug())),
-    );
+    recipe.notes.extend(notes);
     ProcfileEntries::read(files).note_unused(&mut recipe);
     Ok(recipe)
 }

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use oast_daemon::random;
 use oast_model::digest::Digest;
 use oast_model::document::CheckedDocument;
-use oast_model::pipeline::{PIPELINE_PATH, PipelineTrigger, parse_pipeline};
+use oast_model::pipeline::{OsFamily, PIPELINE_PATH, PipelineTrigger, parse_pipeline};
 use oast_model::resource::{AzureInstances, FleetSpec, Resource, file, parse_resources};
 use oast_proto::v1;
 use serde_json::json;
@@ -220,10 +220,24 @@ impl ServicePlan {
             ));
         }
         let has_app = pipeline.app.as_ref().is_some_and(|app| app.has_daemon());
+        let is_windows = pipeline.bake.declared_os() == Some(OsFamily::Windows)
+            || pipeline
+                .app
+                .as_ref()
+                .is_some_and(|app| app.is_for_windows());
         if has_own_pool && !has_app && fleet.health.http.is_some() {
+            let lacks = match is_windows {
+                true => "runs Windows",
+                false => "has no `app`",
+            };
             print_note(format!(
-                "warning: {PIPELINE_PATH} has no `app`, so an instance gets requests once its port is open, even if its health check fails"
+                "warning: {PIPELINE_PATH} {lacks}, so an instance gets requests once its port is open, even if its health check fails"
             ));
+        }
+        if is_windows {
+            print_note(
+                "warning: Windows licenses and its larger disks are not in the prices below",
+            );
         }
         Ok(ServicePlan {
             port: fleet
