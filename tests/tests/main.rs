@@ -50,3 +50,4 @@ mod stories;
 mod teams_as_code;
 mod tls;
 mod watched;
+mod windows;

@@ -152,6 +152,14 @@ pub const WINDOWS_STD: ExternalChecker = ExternalChecker {
     variable: "OAST_WINDOWS_STD",
 };
 
+/// PowerShell, the `tar` of Windows, and .NET, which run what Windows VMs receive.
+pub const POWERSHELL: ExternalChecker = ExternalChecker {
+    requirements: "tests/tests/windows/packages.txt",
+    installer: PackageInstaller::Conda,
+    folder: "powershell",
+    variable: "OAST_POWERSHELL",
+};
+
 /// A Rust compiler with the standard library for macOS.
 pub const MACOS_RUST: ExternalChecker = ExternalChecker {
     requirements: "tests/tests/platforms/macos.txt",
@@ -185,6 +193,7 @@ pub fn checker(name: &str) -> Option<&'static ExternalChecker> {
         &GRPC,
         &WINDOWS_STD,
         &MACOS_RUST,
+        &POWERSHELL,
     ];
     all.into_iter().find(|checker| checker.folder == name)
 }
