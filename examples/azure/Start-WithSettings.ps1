@@ -1,4 +1,4 @@
-# Starts a program on a Windows instance with its fleet's settings. See docs/guides/azure-services.md.
+# Starts a program on a Windows instance with its fleet's settings. See docs/operations/compatibility.md.
 param(
     [Parameter(Mandatory)] [string] $Program,
     # An existing folder for `settings.files`. Let only the program's user read it.

@@ -123,7 +123,9 @@ fn the_complete_files_in_the_readme_and_the_guides_are_valid() {
 
 #[test]
 fn each_application_is_valid_and_has_at_most_70_lines() {
-    for name in ["base", "dockerfile", "go", "java", "node", "php"] {
+    let linux = ["base", "dockerfile", "dotnet", "go", "java", "node", "php"];
+    let limits = linux.map(|name| (name, 70));
+    for (name, limit) in limits.into_iter().chain([("dotnet/windows", 50)]) {
         let pipeline = example(&format!("{name}/oast.yaml"));
         let farm = example(&format!("{name}/farm.yaml"));
         let problems = oast_model::pipeline::parse_pipeline("oast.yaml", &pipeline).problems;
@@ -131,6 +133,6 @@ fn each_application_is_valid_and_has_at_most_70_lines() {
         let problems = oast_model::resource::parse_resources("farm.yaml", &farm).problems;
         assert_eq!(problems, [], "{name}");
         let lines = pipeline.lines().count() + farm.lines().count();
-        assert!(lines <= 70, "{name} has {lines} lines");
+        assert!(lines <= limit, "{name} has {lines} lines");
     }
 }
