@@ -769,6 +769,11 @@ fn any_pipeline() -> impl Strategy<Value = Pipeline> {
                 publish,
                 (rollout, priority, concurrency, placement),
             )| {
+                // These tests need the disk on a worker.
+                let test = match bake.engine {
+                    BakeEngine::Disk => test,
+                    BakeEngine::AzureVm => Vec::new(),
+                };
                 with_base(Pipeline {
                     api_version: pipeline::ApiVersion::V1,
                     name,
