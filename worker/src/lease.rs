@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use oast_daemon::clock::SharedClock;
+use oast_daemon::clock::{SharedClock, with_timeout};
 use oast_model::ids::LeaseToken;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -126,6 +126,19 @@ impl HeldLease {
             }
         }
     }
+
+    /// Runs a change for as long as heartbeats extend its permit. Returns `None` if the permit ends
+    /// first, and the change's outcome is then unknown.
+    pub async fn while_permitted<T>(&self, change: impl Future<Output = T>) -> Option<T> {
+        let mut change = std::pin::pin!(change);
+        while !self.ended.is_cancelled() {
+            let left = self.contact.left()?;
+            if let Ok(done) = with_timeout(&*self.contact.clock, left, &mut change).await {
+                return Some(done);
+            }
+        }
+        None
+    }
 }
 
 #[cfg(test)]
@@ -143,6 +156,24 @@ mod tests {
             contact,
             ended,
         )
+    }
+
+    #[tokio::test]
+    async fn a_change_continues_while_heartbeats_arrive_and_no_longer() {
+        let clock = Arc::new(ManualClock::default());
+        let (lease, contact, _ended) = lease(&clock);
+        let (ttl, beat) = (Duration::from_secs(5), Duration::from_secs(2));
+        contact.confirm(clock.monotonic(), ttl);
+        let changing = lease.while_permitted(std::future::pending::<()>());
+        tokio::pin!(changing);
+        for _ in 0..10 {
+            assert!(futures_util::poll!(&mut changing).is_pending());
+            clock.advance(beat);
+            contact.confirm(clock.monotonic(), ttl);
+        }
+        assert!(futures_util::poll!(&mut changing).is_pending());
+        clock.advance(beat * 2);
+        assert_eq!(changing.await, None);
     }
 
     #[tokio::test]

@@ -35,7 +35,7 @@ use oast_model::names::InstanceName;
 use oast_model::pipeline::{AppSpec, RolloutGate};
 use oast_model::release::ReleaseSettings;
 use oast_model::release::user_data::settings_document;
-use oast_model::resource::FleetSpec;
+use oast_model::resource::{FleetSpec, ProviderKind};
 use oast_model::task::{BatchAction, BatchOrder, BatchOutput, FailedInstances};
 use tokio::sync::watch;
 use tracing::debug;
@@ -55,6 +55,9 @@ use instance::InstanceReplacement;
 
 /// Time one call may take before its outcome counts as unknown.
 const CALL_MAX: Duration = Duration::from_secs(15);
+/// The same on Azure, where a call queues for its share of the rate limits. One that is cut short
+/// has used that share, and its repetition waits even longer.
+const AZURE_CALL_MAX: Duration = Duration::from_secs(5 * 60);
 /// Initial backoff after a transient error; doubles up to [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(1);
@@ -387,19 +390,22 @@ impl BatchContext<'_> {
         &self,
         call: impl Fn() -> BoxFuture<'f, Result<T, ProviderError>>,
     ) -> Result<T, ChangeRefusal> {
-        let clock = &self.executor.clock;
+        let (clock, lease) = (&self.executor.clock, &self.attempt.lease);
+        let limit = match self.batch.fleet.provider {
+            ProviderKind::Local => CALL_MAX,
+            ProviderKind::Azure => AZURE_CALL_MAX,
+        };
         let mut wait = RETRY_MIN;
         let (mut tries, mut logged) = (0, String::new());
         loop {
-            let left = self
-                .attempt
-                .lease
-                .permit()
-                .await
-                .map_err(AttemptError::from)?;
-            let error = match with_timeout(&**clock, left.min(CALL_MAX), call()).await {
-                Ok(Ok(done)) => return Ok(done),
-                Ok(Err(error)) => error,
+            lease.permit().await.map_err(AttemptError::from)?;
+            let error = match with_timeout(&**clock, limit, lease.while_permitted(call())).await {
+                Ok(Some(Ok(done))) => return Ok(done),
+                Ok(Some(Err(error))) => error,
+                Ok(None) => {
+                    let reason = "the leader stopped answering during the call";
+                    return Err(ChangeRefusal::Look(reason.to_owned()));
+                }
                 Err(late) => return Err(ChangeRefusal::Look(late.to_string())),
             };
             let reason = error_chain(&error).to_string();
