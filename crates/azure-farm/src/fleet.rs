@@ -43,6 +43,7 @@ mod flexible;
 mod health;
 mod host_name;
 mod inventory;
+mod listing;
 mod log_agent;
 mod machine;
 mod options;

@@ -453,6 +453,19 @@ impl AzureClient {
     /// As for [`AzureClient::read`], or a next link points to another host or to a page that was
     /// already read.
     pub async fn list(&self, call: &ArmCall, within: Duration) -> Result<Vec<Value>, AzureError> {
+        let pages = self.list_pages(call, within).await?;
+        Ok(pages.into_iter().flatten().collect())
+    }
+
+    /// The same, with each page apart.
+    ///
+    /// # Errors
+    /// As for [`AzureClient::list`].
+    pub async fn list_pages(
+        &self,
+        call: &ArmCall,
+        within: Duration,
+    ) -> Result<Vec<Vec<Value>>, AzureError> {
         let clock = &self.inner.options.clock;
         let end = clock.monotonic().saturating_add(within);
         let mut visited_pages = Vec::new();
@@ -462,7 +475,7 @@ impl AzureClient {
             let left = end.saturating_sub(clock.monotonic());
             let mut body = self.read(&page, left).await?;
             match body.get_mut("value").map(Value::take) {
-                Some(Value::Array(elements)) => items.extend(elements),
+                Some(Value::Array(elements)) => items.push(elements),
                 _ => return Err(unreadable_error("the list has no `value` array")),
             }
             let next = match body.get("nextLink").and_then(Value::as_str) {

@@ -19,18 +19,17 @@ use futures_util::future::{select, try_join_all, try_join3};
 use oast_azure::compute::galleries::normalize_region;
 use oast_azure::compute::interfaces::{self, NetworkInterface};
 use oast_azure::compute::{instances, machines, sets};
-use oast_azure::{ArmName, AzureClient, AzureError, GroupScope};
+use oast_azure::{ArmCall, ArmName, AzureClient, AzureError, GroupScope};
 use oast_daemon::clock::SharedClock;
 use serde_json::Value;
 use tokio::sync::Notify;
 
+use super::listing::{LIST, ListedIds, list_completely};
 use super::machine::FleetMachine;
 use super::record::SetTags;
 use super::uniform::SetMembers;
 use super::vm_model::VmModel;
 
-/// Timeout for one listing, including retries.
-const LIST: Duration = Duration::from_secs(60);
 /// Sets are listed less often, because they rarely change and Azure allows few such listings.
 const SETS_EVERY: u32 = 2;
 /// Listings are at least `every` divided by this apart.
@@ -155,6 +154,7 @@ struct RefreshMarks {
 struct TimedListing<T> {
     began: Duration,
     found: Arc<T>,
+    ids: ListedIds,
 }
 
 /// Returns the listing if it started at `since` or later.
@@ -289,6 +289,14 @@ impl InventoryCache {
         }
     }
 
+    async fn list<T>(
+        &self,
+        call: &ArmCall,
+        before: Option<&TimedListing<T>>,
+    ) -> Result<(Vec<Value>, ListedIds), AzureError> {
+        list_completely(&self.azure, call, before.map(|before| &before.ids)).await
+    }
+
     pub(super) async fn sets(&self) -> Result<Arc<Vec<ObservedSet>>, AzureError> {
         let mut newest = self.sets.lock().await;
         let now = self.clock.monotonic();
@@ -304,11 +312,14 @@ impl InventoryCache {
         // The cache stays empty until the listing succeeds, so that an error here cannot hide a
         // change.
         let began = self.clock.monotonic();
-        let listing = self.azure.list(&sets::list(&self.scope)?, LIST).await?;
+        let (listing, ids) = self
+            .list(&sets::list(&self.scope)?, before.as_ref())
+            .await?;
         let observed_sets: Arc<Vec<ObservedSet>> =
             Arc::new(listing.iter().filter_map(ObservedSet::of).collect());
         *newest = Some(TimedListing {
             began,
+            ids,
             found: observed_sets.clone(),
         });
         let is_there = |name: &String| observed_sets.iter().any(|set| set.name.as_str() == name);
@@ -391,15 +402,17 @@ impl InventoryCache {
             instances::list(scope, set)?,
             interfaces::of_set(scope, set),
         );
-        let (body, machines, interfaces) = try_join3(
+        let (body, (machines, ids), interfaces) = try_join3(
             azure.read(&body, LIST),
-            azure.list(&machines, LIST),
+            self.list(&machines, newest.as_ref()),
             azure.list(&interfaces, LIST),
         )
         .await?;
-        let set_members = Arc::new(SetMembers::of(&body, &machines, interfaces)?);
+        let before = newest.as_ref().map(|listing| &*listing.found);
+        let set_members = Arc::new(SetMembers::of(&body, &machines, interfaces, before)?);
         *newest = Some(TimedListing {
             began,
+            ids,
             found: set_members.clone(),
         });
         Ok(set_members)
@@ -421,7 +434,7 @@ impl InventoryCache {
         self.throttle_listing(newest.as_ref()).await;
         let began = self.clock.monotonic();
         let call = machines::in_set(&self.scope, set)?;
-        let listing = self.azure.list(&call, LIST).await?;
+        let (listing, ids) = self.list(&call, newest.as_ref()).await?;
         // Updates are conditional on the version read, so a stale list at worst causes a rejection.
         let doubted = lock_ignoring_poison(&self.marks).doubted;
         let usable = doubted.max(began.saturating_sub(self.every));
@@ -437,6 +450,7 @@ impl InventoryCache {
         let fleet_machines = Arc::new(fleet_machines);
         *newest = Some(TimedListing {
             began,
+            ids,
             found: fleet_machines.clone(),
         });
         Ok(fleet_machines)
@@ -450,15 +464,14 @@ impl InventoryCache {
         }
         self.throttle_listing(newest.as_ref()).await;
         let began = self.clock.monotonic();
-        let listing = self
-            .azure
-            .list(&interfaces::list(&self.scope), LIST)
-            .await?;
+        let call = interfaces::list(&self.scope);
+        let (listing, ids) = self.list(&call, newest.as_ref()).await?;
         let owned = listing.into_iter().filter_map(NetworkInterface::of);
         let owned = owned.filter_map(|one| Some((one.machine()?.to_ascii_lowercase(), one)));
         let machine_interfaces: Arc<MachineInterfaces> = Arc::new(owned.collect());
         *newest = Some(TimedListing {
             began,
+            ids,
             found: machine_interfaces.clone(),
         });
         Ok(machine_interfaces)

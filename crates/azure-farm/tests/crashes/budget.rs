@@ -221,6 +221,20 @@ impl<'s> Town<'s> {
         }
     }
 
+    fn bake_context(&self) -> BakeContext {
+        BakeContext {
+            worker: "w-1".parse().expect("a name"),
+            store: self.farm.stage.store.clone(),
+            finder: Arc::new(Nobody),
+            in_flight: Arc::default(),
+            indexes: Arc::default(),
+            guest_daemon: None,
+            clock: Arc::new(self.clock.clone()),
+            tasks: self.tasks.clone(),
+            metrics: MetricsRegistry::new(),
+        }
+    }
+
     /// A bake of three steps that finds none of another one's layers.
     async fn bake(&self, number: u64) {
         let stage = self.farm.stage;
@@ -238,17 +252,7 @@ impl<'s> Town<'s> {
         let lease = HeldLease::new(Seq::from_u64(number), CancellationToken::new(), contact);
         let task: TaskId = format!("t-{number}-0").parse().expect("a task");
         let attempt = TaskAttempt::standalone(task, lease, log.expect("a log"));
-        let ground = BakeContext {
-            worker: "w-1".parse().expect("a name"),
-            store: stage.store.clone(),
-            finder: Arc::new(Nobody),
-            in_flight: Arc::default(),
-            indexes: Arc::default(),
-            guest_daemon: None,
-            clock: Arc::new(self.clock.clone()),
-            tasks: self.tasks.clone(),
-            metrics: MetricsRegistry::new(),
-        };
+        let ground = self.bake_context();
         let baked = self.parts.bakes.bake(&attempt, &ground, &asked).await;
         baked.expect("baked");
     }
@@ -489,4 +493,25 @@ async fn a_large_set_is_rolled_as_fast_as_the_limits_allow() {
     );
     // Polling delays weigh more in a small set, which never waits for a limit.
     assert!(ratio < if instances >= 1000 { 1.2 } else { 1.3 }, "{ratio}");
+}
+
+#[tokio::test]
+async fn no_instance_is_lost_between_two_pages_while_others_are_deleted() {
+    let stage = Stage::new();
+    let farm = Farm::new(&stage).await;
+    let town = Town::new(&farm).await;
+    farm.bench.tell("settings", &json!({"page": 2}));
+    let (mut changes, mut most) = (town.parts.fleets.watch("fleet-2"), 0);
+    let counting = async {
+        while let Some(seen) = changes.next().await {
+            let sets = seen.expect("an observation").sets;
+            let count: usize = sets.iter().map(|set| set.instances.len()).sum();
+            assert!(most < 16 || count == 16, "{count} instances");
+            most = most.max(count);
+        }
+    };
+    tokio::select! {
+        () = counting => unreachable!("a watch never ends"),
+        _ = town.takes(town.rollout(2, 16, || ())) => assert_eq!(most, 16),
+    }
 }

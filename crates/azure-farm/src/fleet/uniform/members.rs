@@ -118,6 +118,7 @@ impl SetMembers {
         body: &Value,
         machines: &[Value],
         interfaces: Vec<Value>,
+        before: Option<&SetMembers>,
     ) -> Result<SetMembers, AzureError> {
         let unread = |what: &str| {
             let why = format!("the scale set is missing {what}");
@@ -133,10 +134,13 @@ impl SetMembers {
             .collect();
         let extensions = &body["properties"]["virtualMachineProfile"]["extensionProfile"];
         let extensions = extensions["extensions"].as_array().map_or(0, Vec::len);
-        let machines: BTreeMap<u32, SetMember> = machines
+        let mut machines: BTreeMap<u32, SetMember> = machines
             .iter()
             .filter_map(|element| SetMember::of(element, &addresses, extensions))
             .collect();
+        if let Some(before) = before {
+            keep_addresses(&mut machines, &before.machines);
+        }
         let standings: BTreeMap<u32, MachineStatus> = machines
             .iter()
             .map(|(number, member)| (*number, member.machine_status(model)))
@@ -198,6 +202,15 @@ impl SetMembers {
     }
 }
 
+/// A VM's address never changes, but a list of interfaces can lose an entry between two pages.
+fn keep_addresses(machines: &mut BTreeMap<u32, SetMember>, before: &BTreeMap<u32, SetMember>) {
+    for (number, member) in machines {
+        let is_same = |earlier: &&SetMember| earlier.seen.vm_id == member.seen.vm_id;
+        let earlier = before.get(number).filter(is_same);
+        member.address = member.address.or_else(|| earlier?.address);
+    }
+}
+
 /// Whether a VM is in exactly these pools.
 pub(super) fn has_pools(member: &SetMember, pools: &[String]) -> bool {
     let now = member.pools();
@@ -217,5 +230,27 @@ pub(super) fn provisioning_phase(member: &SetMember) -> ProvisioningPhase {
             }
             PowerState::Starting | PowerState::Unknown => ProvisioningPhase::Creating,
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_vm_whose_interface_is_not_listed_keeps_its_address_but_its_successor_does_not() {
+        let address = IpAddr::from([10, 0, 0, 4]);
+        let listed = |vm_id: &str, addresses: &BTreeMap<String, IpAddr>| {
+            let element = json!({"id": "vm", "instanceId": "0", "properties": {"vmId": vm_id}});
+            BTreeMap::from_iter(SetMember::of(&element, addresses, 0))
+        };
+        let before = listed("a", &BTreeMap::from([("vm".to_owned(), address)]));
+        for (vm_id, expected) in [("a", Some(address)), ("b", None)] {
+            let mut machines = listed(vm_id, &BTreeMap::new());
+            keep_addresses(&mut machines, &before);
+            assert_eq!(machines[&0].address, expected);
+        }
     }
 }
