@@ -3,5 +3,5 @@
 mod path;
 mod powershell;
 
-pub use path::{check_file_name, check_path, check_tree, has_drive, native_path};
+pub use path::{check_file_name, check_path, check_start, check_tree, has_drive, native_path};
 pub use powershell::{PowerShellValue, command_line, script_call};

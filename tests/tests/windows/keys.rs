@@ -42,6 +42,8 @@ Run.network | steps: [{ run: { command: dir, network: none } }] | !is ignored
 Run.caches | steps: [{ run: { command: dir, caches: [/a] } }] | !remove `caches`
 Step.copy Copy.from Copy.to | steps: [{ copy: { from: a/b, to: "C:/c d/" } }] | -To 'C:\c d\' -From 'C:\oast-files\a\b'
 Copy.to | steps: [{ copy: { from: a, to: /app/con.txt } }] | !reserves for a device
+Copy.to | steps: [{ copy: { from: a, to: '%ProgramFiles%\a' } }] | !is not expanded
+Copy.to | steps: [{ copy: { from: a, to: "C:\temp\new" } }] | !in single quotes
 Copy.url Copy.sha256 | steps: [{ copy: { url: "https://a.example/b.msi?c", sha256: SHA, to: /a/ } }] | -From 'b.msi' -Url
 Copy.stage Copy.exclude Bake.stages | stages: { a: { from: debian-12 } }, steps: [{ copy: { stage: a, from: /a, to: /a, exclude: [b] } }] | -
 Bake.stages | stages: { a: { from: debian-12, steps: [{ workdir: 'C:\a' }] } }, steps: [{ copy: { stage: a, from: /a, to: /a } }] | !stage a runs on Linux
@@ -60,6 +62,10 @@ Disk.boot | disk: { boot: unified } | !has no effect
 Disk.kernelArgs | disk: { kernelArgs: [a=1] } | !keeps its own boot loader
 App.workdir App.needs App.services AppService.site | app: { WORKDIR, needs: [A], services: { a: { site: B } } } | Site = 'B'
 App.workdir | app: { services: { a: { site: B } } } | !a `workdir` with a drive
+AppService.site | app: { WORKDIR, services: { a: { site: “B” } } } | !not a valid site name
+AppService.site | app: { WORKDIR, services: { a: { site: B }, b: { site: b } } } | !both use
+AppService.command | app: { WORKDIR, services: { a: { command: "C:\temp\new.exe" } } } | !in single quotes
+AppService.command | app: { WORKDIR, services: { a: { command: '%ProgramFiles%\a.exe' } } } | !start with a variable
 App.user | app: { WORKDIR, user: a, services: { a: { site: B } } } | !an account of its own
 AppService.command | app: { WORKDIR, services: { a: { command: b.exe c } } } | Unit = 'app-a'; Command = 'b.exe c'
 AppService.unit AppService.stopTimeout AppService.standby | app: { WORKDIR, services: { a: { unit: B.C, stopTimeout: 1m, standby: true } } } | Standby = $true; StopSeconds = 60; Unit = 'B.C'

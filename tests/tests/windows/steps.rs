@@ -140,6 +140,11 @@ fn a_failed_program_fails_its_step_unless_the_step_handles_it() -> Result<()> {
         );
         ensure!(step.to_string().contains("'one'") == ran.stderr.contains("line 2: a program"));
     }
+    let step = json!([{"run": "echo '%TEMP%' 50%\necho %ProgramFiles%\\a"}]);
+    let ran = run_step(&host, &step, &[])?;
+    let warning =
+        "warning: line 2: PowerShell does not expand %ProgramFiles%: write $env:ProgramFiles\n";
+    ensure!(ran.exit == 0 && ran.stderr == warning, "{ran:?}");
     Ok(())
 }
 

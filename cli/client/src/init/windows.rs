@@ -58,7 +58,8 @@ rollout:
         .for_each(|note| *note = format!("Note: {note}."));
     advice.push(format!(
         "Next: commit {PIPELINE_PATH}, and run `oast azure up`, which adds the fleet. For an existing \
-         farm, declare the Azure fleet {fleet} with `serve: {{ port: {IIS_PORT} }}`."
+         farm, declare the Azure fleet {fleet} with `serve: {{ port: {IIS_PORT} }}`, and list its \
+         regions in `publish.regions`."
     ));
     Ok((pipeline, advice))
 }

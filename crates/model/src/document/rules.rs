@@ -93,7 +93,8 @@ impl TextRule {
             Self::ImagePath if windows::has_drive(text) => {
                 check_path_length(text).and_then(|()| windows::check_path(text))
             }
-            Self::Target | Self::ImagePath => check_target_path(text),
+            Self::ImagePath => windows::check_start(text).and_then(|()| check_target_path(text)),
+            Self::Target => check_target_path(text),
             Self::Package => check_package(text),
             Self::SourceLine => source_line(text),
             Self::Web => check_url(text, &["http://", "https://"]),

@@ -378,7 +378,9 @@ fn read_unit(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
 
 fn read_site(reader: &mut DocumentReader, node: &YamlNode) -> Option<String> {
     let text = reader.fixed(node, "a site")?;
-    if !text.contains(|c: char| c.is_control() || "\\/?;:@&=+$,|\"<>".contains(c)) {
+    let is_reserved = |c: char| c.is_control() || "\\/?;:@&=+$,|\"<>".contains(c);
+    // YAML does not take typographic quotes for quotes.
+    if !text.contains(is_reserved) && !text.starts_with(['“', '„', '‘', '‚']) {
         return Some(text.to_owned());
     }
     let message = format!("`{}` is not a valid site name", shorten_for_message(text));
@@ -519,9 +521,13 @@ fn check_app(reader: &mut DocumentReader, node: &YamlNode, app: &AppSpec) {
         }
     }
     let mut owners = BTreeMap::new();
+    let spelling = |name: &str| match app.is_for_windows() {
+        true => name.to_lowercase(),
+        false => name.to_owned(),
+    };
     for (name, service) in &app.services {
         if let Some(unit) = service.unit.as_ref().or(service.site.as_ref())
-            && let Some(other) = owners.insert(unit, name)
+            && let Some(other) = owners.insert(spelling(unit), name)
         {
             let message = format!("the services `{other}` and `{name}` both use `{unit}`");
             let place = node.place_of("services");

@@ -95,6 +95,12 @@ impl FleetSettings {
                 "the variable `{name}` differs from another only in case: rename one"
             ));
         }
+        let is_reserved = |name: &&String| name.to_ascii_uppercase().starts_with(RESERVED_PREFIX);
+        if let Some(name) = self.env.keys().find(is_reserved) {
+            return Some(format!(
+                "Oast sets the variables that begin with {RESERVED_PREFIX} in any case: rename `{name}`"
+            ));
+        }
         if let Err(why) = crate::windows::check_tree(self.files.keys().map(String::as_str)) {
             return Some(format!("{why}: rename the file"));
         }

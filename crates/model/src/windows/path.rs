@@ -15,6 +15,20 @@ pub fn has_drive(path: &str) -> bool {
     matches!(path.as_bytes(), [drive, b':', b'\\' | b'/', ..] if drive.is_ascii_alphabetic())
 }
 
+/// Explains a path without a drive that was meant for Windows.
+pub fn check_start(path: &str) -> Result<(), String> {
+    let is_variable = path.starts_with('%') || path.to_ascii_lowercase().starts_with("$env:");
+    let why = match path.as_bytes() {
+        _ if is_variable => "starts with a variable, which is not expanded",
+        [drive, b':', ..] if drive.is_ascii_alphabetic() => "has no backslash after its drive",
+        [b'\\', ..] => "has no drive",
+        _ => return Ok(()),
+    };
+    Err(format!(
+        r"{why}: write the whole path in single quotes, such as 'C:\Program Files\Shop'"
+    ))
+}
+
 /// The path with backslashes. One that starts with a slash is on `C:`.
 pub fn native_path(path: &str) -> String {
     let drive = if path.starts_with('/') && !path.starts_with("//") {

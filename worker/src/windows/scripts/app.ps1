@@ -8,7 +8,9 @@ function Resolve-CommandLine($Service) {
     $name, $rest = "$($Matches[1])$($Matches[2])", $Matches[3]
     $candidates = if ($name -match '^[A-Za-z]:') { $name } else { "$Directory\$name", $name }
     $found = $candidates | ForEach-Object { Get-Command -CommandType Application -ErrorAction Ignore -Name $_ } | Select-Object -First 1
-    if (-not $found) { throw "the service $($Service.Name) runs $name, which is neither in $Directory nor on PATH" }
+    if (-not $found) {
+        throw "the service $($Service.Name) runs $name, which is neither in $Directory nor on PATH; a path with spaces needs double quotes"
+    }
     "`"$($found.Path)`"$rest"
 }
 

@@ -68,10 +68,23 @@ function Test-OastHandled($Statement, [object[]] $Uses) {
     $false
 }
 
+# PowerShell passes a word such as %ProgramFiles% on as it is, and the command usually succeeds with it.
+function Write-OastVariableWarnings($Tree) {
+    foreach ($command in $Tree.FindAll({ param($node) $node.GetType().Name -eq 'CommandAst' }, $true)) {
+        if ($command.Extent.Text -match '--%|\bcmd\b') { continue }
+        foreach ($word in $command.CommandElements) {
+            if ($word.Extent.Text -notmatch '^"?%([A-Za-z_]\w+)%') { continue }
+            $warning = 'warning: line {0}: PowerShell does not expand %{1}%: write $env:{1}' -f $word.Extent.StartLineNumber, $Matches[1]
+            [Console]::Error.WriteLine($warning)
+        }
+    }
+}
+
 function Add-OastChecks([string] $Text) {
     $errors = $null
     $tree = [Management.Automation.Language.Parser]::ParseInput($Text, [ref] $null, [ref] $errors)
     if ($errors) { return $Text }
+    Write-OastVariableWarnings $tree
     $uses = @(Find-OastUses $tree)
     $insertions = New-Object Collections.ArrayList
     foreach ($pipeline in $tree.FindAll({ param($node) $node.GetType().Name -eq 'PipelineAst' }, $true)) {

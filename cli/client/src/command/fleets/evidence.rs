@@ -81,7 +81,7 @@ pub async fn list_evidence(
     let text = texts.collect::<Vec<_>>().join("\n");
     let all: Vec<json::InstanceEvidence> = response.evidence.into_iter().map(Into::into).collect();
     let empty = "No evidence is stored. Evidence is collected from failed instances only if their \
-        pipeline defines `app`.";
+        pipeline defines `app`, and on Windows only if they did not start. See `oast fleet logs`.";
     output.list(&all, |one| &one.instance, empty, |_| text)?;
     Ok(ProcessExit::Ok)
 }

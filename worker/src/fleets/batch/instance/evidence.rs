@@ -171,6 +171,7 @@ impl InstanceReplacement<'_, '_> {
             lines: console,
             ..v1::InstanceEvidence::default()
         };
+        let has_report = report.is_ok();
         let read = match report {
             Ok(report) => {
                 evidence.units = report.services.into_iter().map(unit_status).collect();
@@ -182,6 +183,9 @@ impl InstanceReplacement<'_, '_> {
         evidence.problem = read.err().unwrap_or_default();
         let writing = writer.write(&batch.fleet.name, attempt.lease.token, number, &evidence);
         match writing.await {
+            Ok(()) if !has_report && !evidence.lines.is_empty() => {
+                self.log("its serial log was stored")
+            }
             Ok(()) => self.log("its unit states and last log lines were stored"),
             Err(why) => self.log(&format!("its unit states and logs were not stored: {why}")),
         }

@@ -104,7 +104,7 @@ async fn three_instances_that_do_not_come_up_leave_their_serial_log_and_a_crash_
         let log = app.bench.store.read_log(&attempts.unwrap()[0]).unwrap();
         let records = log.read(0, 1 << 20).unwrap().records.into_iter();
         let lines = records.map(|record| String::from_utf8(record.payload).unwrap());
-        let mut logged = Vec::from_iter(lines.filter(|line| line.contains("serial")));
+        let mut logged = Vec::from_iter(lines.filter(|line| line.contains(": serial: ")));
         // A batch without a run has no log that users can read.
         let stored = evidence.iter().flat_map(|one| {
             let console = one.lines.iter().filter(|line| line.unit == "console");
