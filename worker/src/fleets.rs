@@ -14,3 +14,4 @@ mod ownership;
 pub mod probe;
 pub mod provider;
 mod run_command;
+pub mod windows_status;

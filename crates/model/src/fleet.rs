@@ -353,6 +353,9 @@ pub struct FleetWatch {
     /// The versions whose instances run Windows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub windows_versions: Vec<VersionRef>,
+    /// Those of them whose instances are asked for the state of their services.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub polled_versions: Vec<VersionRef>,
     /// The check of each instance, where the provider cannot store it.
     #[serde(default, skip_serializing_if = "crate::azure::is_unset")]
     pub checks: AssignedChecks,
@@ -388,6 +391,9 @@ pub struct GateProbe {
     /// The instances of each earlier batch, whose gates must stay open.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub earlier: Vec<Vec<InstanceName>>,
+    /// The length of the batch's soak, unless nothing waits for its result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub soak: Option<crate::units::TimeSpan>,
 }
 
 impl GateProbe {

@@ -100,6 +100,17 @@ function global:Get-Service([Parameter(Mandatory)] [string] $Name) {
     @{ Status = (Test-Process $Name) ? 'Running' : 'Stopped' }
 }
 
+# learn.microsoft.com/windows/win32/cimwin32prov/win32-service, and win32-process
+function global:Get-CimInstance([Parameter(Mandatory)] [ValidateSet('Win32_Service', 'Win32_Process')] $ClassName, [string] $Filter) {
+    if ($Filter -ne ($ClassName -eq 'Win32_Process' ? "Name = 'services.exe'" : '')) { throw 'Invalid query' }
+    if ($Filter) { return [pscustomobject] @{ CreationDate = [IO.File]::GetLastWriteTime("$Machine/run/boot") } }
+    foreach ($name in $System.Services.Keys) {
+        $file = "$Machine/run/$name.pid"
+        $state, $id, $code = (Test-Process $name) ? ('Running', (Get-Content $file), 0) : ('Stopped', 0, ((Test-Path $file) ? 1067 : 1077))
+        [pscustomobject] @{ Name = $name; State = $state; ProcessId = [uint32] $id; ExitCode = [uint32] $code; ServiceSpecificExitCode = 0 }
+    }
+}
+
 function global:New-Service(
     [Parameter(Mandatory)] [ValidatePattern('^[^/\\]+$')] [string] $Name, [Parameter(Mandatory)] [string] $BinaryPathName,
     [ValidateSet('Automatic', 'Manual', 'Disabled')] $StartupType = 'Automatic') {
@@ -226,6 +237,7 @@ function global:Import-Iis {
 
 # What Windows starts by itself.
 function global:Start-Machine {
+    Set-Content "$Machine/run/boot" ''
     $System.Services.GetEnumerator() | Where-Object { $_.Value.Start -eq 'Automatic' } | ForEach-Object { Start-Service $_.Key }
     foreach ($part in $System.Pools, $System.Sites) {
         $part.GetEnumerator() | Where-Object { $_.Value.AutoStart } | ForEach-Object { Set-IisState $_.Key $true }

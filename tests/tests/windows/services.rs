@@ -9,9 +9,11 @@ use oast_guest_protocol::{
     GuestVariable, ProcessEnd,
 };
 use oast_model::pipeline::{StepAction, StepEnvironment, parse_pipeline};
+use oast_model::time::Timestamp;
 use oast_tests::dice::Dice;
 use oast_tests::wait::{LONG, seen, until_blocking};
-use oast_worker::windows::app::{OTHER_RELEASE, mode_script, release_script};
+use oast_worker::fleets::windows_status::parse_status;
+use oast_worker::windows::app::{OTHER_RELEASE, mode_script, release_script, status_script};
 use oast_worker::windows::execution::{
     ExecutionResult, INTERRUPTED, NO_RELEASE, ResultParts, WindowsExecution,
 };
@@ -146,6 +148,52 @@ fn services_start_only_with_their_settings_and_keep_them_through_a_reboot() -> R
         ensure!(states(&host)? == expected, "{mode:?} after a reboot");
     }
     ensure!(host.run(&script)?.exit == 0 && states(&host)? == "Started Running");
+    Ok(())
+}
+
+/// The state and the exits of each service, as the instance reports them.
+fn status(host: &WindowsHost) -> Result<String> {
+    let ran = host.run(&status_script())?;
+    let report = parse_status(&ran.stdout, Timestamp::EPOCH).context(format!("{ran:?}"))?;
+    ensure!(report.revision == Some(4));
+    let lines = report.services.iter().map(|one| {
+        let (state, cause) = (one.state.as_str(), one.cause());
+        format!("{} {state} {}{cause}", one.name, one.restarts)
+    });
+    let text = Vec::from_iter(lines).join(", ");
+    Ok(text.replace("; see `oast fleet logs`", ""))
+}
+
+#[test]
+fn the_status_counts_exits_even_if_the_service_runs_again() -> Result<()> {
+    let test = "the_status_counts_exits_even_if_the_service_runs_again";
+    let Some((host, _)) = install(test, SERVICES)? else {
+        return Ok(());
+    };
+    ensure!(host.run(&status_script())?.exit == i64::from(NO_RELEASE));
+    host.run(&release_script(
+        &release(4, &["web", "queue"]),
+        GuestMode::Serving,
+    ))?;
+    let kill = "Stop-Detached app-queue KILL; while (Test-Process app-queue) { }";
+    let restarted = "queue active 1 (restarted by Windows), web active 0";
+    let stopped = "queue failed 2 (crashed), web failed 1 (its site or pool has stopped)";
+    for (event, expected) in [
+        (format!("{kill}; Start-Service app-queue"), restarted),
+        (String::new(), restarted),
+        (
+            format!("{kill}; Set-IisState DefaultAppPool $false"),
+            stopped,
+        ),
+    ] {
+        host.run_text(&event, None, false)?;
+        let status = status(&host)?;
+        ensure!(status == expected, "{event}: {status}");
+    }
+    host.reboot()?;
+    ensure!(status(&host)? == "queue active 0, web active 0");
+    host.run(&mode_script(GuestMode::Standby))?;
+    ensure!(status(&host)? == "web active 0");
     Ok(())
 }
 

@@ -16,7 +16,7 @@ use oast_tests::{http, need};
 use serde_json::{Value, json};
 
 use super::guests::WindowsGuests;
-use super::machine::{WindowsTools, suite_file};
+use super::machine::{WindowsTools, suite_file, write_program};
 use super::{AWKWARD, BASE};
 use crate::azure_fleet::logs::declare_rules;
 
@@ -81,6 +81,9 @@ async fn play(test: &str, orchestration: &str) -> Result<()> {
         shop.first_deployment().await?;
         shop.second_day().await?;
         shop.diagnose()?;
+        if orchestration == "flexible" {
+            shop.add_service().await?;
+        }
         shop.check_azure().await
     };
     let played = played.await;
@@ -268,6 +271,31 @@ rollout: [{{ fleet: {FLEET} }}]
         Ok(())
     }
 
+    /// The site answers the health check, so only the instance can tell that the service has exited.
+    async fn add_service(&self) -> Result<()> {
+        // Version 4 exits when the script that has started it ends.
+        let lines = r#"[ "$OAST_VERSION" = shop:4 ] || exec sleep 600
+flock "$OAST_FILES/../lock" true"#;
+        let program = self.farm.folder().join("queue.exe");
+        write_program(&program, lines)?;
+        let service = format!(
+            "services: {{ queue: {{ command: sh {} }},",
+            program.display()
+        );
+        let pipeline = self.pipeline().replace("services: {", &service);
+        let files = [("oast.yaml", pipeline.as_str()), ("page.txt", "page 4")];
+        self.copy.commit("fourth", &files)?;
+        let broken = self.cli.run(&["run"])?;
+        let is_named = broken
+            .said()
+            .contains("service queue exited during the soak");
+        ensure!(broken.code != 0 && is_named, "{}", broken.said());
+        self.until_serves(1, "Sale", 2).await?;
+        self.copy.commit("fifth", &[("page.txt", "page 5")])?;
+        self.cli.good(&["run"])?;
+        self.until_serves(5, "Sale", 2).await
+    }
+
     fn diagnose(&self) -> Result<()> {
         let line = "cat page.txt -; echo $ConnectionStrings__Default >&2; exit 9";
         let cli = self.cli.clone().typed(" and input");
@@ -278,6 +306,10 @@ rollout: [{{ fleet: {FLEET} }}]
             done.said()
         );
         ensure!(done.err.ends_with("***\n"), "{}", done.said());
+        let missing = ["fleet", "exec", FLEET, "-n", "--", "missing.exe"];
+        let missing = self.cli.run(&missing)?;
+        let is_named = missing.err.contains("missing.exe was not found");
+        ensure!(missing.code == 127 && is_named, "{}", missing.said());
         let terminal = self.cli.run(&["fleet", "exec", FLEET, "--tty"])?;
         ensure!(
             terminal.said().contains("has no terminal"),

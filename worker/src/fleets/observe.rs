@@ -12,6 +12,7 @@ mod examination;
 mod figures;
 mod log_errors;
 mod measure;
+mod service_polls;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -48,6 +49,7 @@ use examination::Examiner;
 use figures::{FleetSampler, SAMPLE_INTERVAL};
 use log_errors::LogErrorGates;
 use measure::GateQuery;
+use service_polls::ServicePolls;
 
 /// Interval between gate evaluations of a soaking batch.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
@@ -110,6 +112,8 @@ struct ObserverState {
     streams: BTreeMap<String, StatusStreams>,
     /// And the measurements.
     samplers: BTreeMap<String, FleetSampler>,
+    /// And the answers of Windows instances.
+    polls: BTreeMap<String, ServicePolls>,
 }
 
 #[derive(Debug)]
@@ -175,8 +179,10 @@ impl FleetObserver {
             newest,
             examiners,
             samplers,
+            polls,
             ..
         } = &mut *state;
+        polls.retain(|name, _| desired_specs.contains_key(name));
         samplers.retain(|name, _| desired_specs.contains_key(name));
         examiners.retain(|name, examiner| {
             desired_specs
@@ -190,8 +196,9 @@ impl FleetObserver {
                 .entry(name.clone())
                 .or_insert_with(|| Examiner::new(&spec.fleet));
             let sampler = samplers.entry(name.clone()).or_default();
+            let polls = polls.entry(name.clone()).or_default().clone();
             fleets.entry(name.clone()).or_insert_with(|| WatchedFleet {
-                task: self.start(name, spec.clone(), examiner.clone(), sampler.clone()),
+                task: self.start(name, spec.clone(), examiner.clone(), sampler.clone(), polls),
                 spec,
             });
         }
@@ -203,6 +210,7 @@ impl FleetObserver {
         spec: FleetWatch,
         examiner: Examiner,
         mut sampler: FleetSampler,
+        polls: ServicePolls,
     ) -> TaskHandle {
         let observer = self.clone();
         let tasks = self.inner.options.tasks.clone();
@@ -220,6 +228,7 @@ impl FleetObserver {
                     examiner: examiner.clone(),
                     sampler,
                     streams: None,
+                    polls: polls.clone(),
                     log_errors: LogErrorGates::new(began),
                     earlier: EarlierGates::new(began),
                     name_conflict: None,
@@ -339,6 +348,7 @@ struct FleetWatcher {
     sampler: FleetSampler,
     /// Present once the provider is known.
     streams: Option<StatusStreams>,
+    polls: ServicePolls,
     /// The measurements for the current batch.
     log_errors: LogErrorGates,
     earlier: EarlierGates,
@@ -410,6 +420,7 @@ impl FleetWatcher {
                         self.name_conflict = owner.and_then(|owner| remove_foreign_sets(&mut now, owner));
                         fleet::disown_other_content(&mut now, &self.spec.contents);
                         streams.follow(&self.spec, &now);
+                        self.polls.follow(&self.spec, &now, &self.observer.inner.options);
                         if observation.is_none() {
                             streams.catch_up().await;
                         }
@@ -437,6 +448,11 @@ impl FleetWatcher {
                         self.publish_readings(now, &readings);
                     }
                     next_status = clock.monotonic() + STATUS_PAUSE * streams.count();
+                }
+                () = self.polls.next_answer(&provider, &self.observer.inner.options), if responds => {
+                    if let Some(now) = &observation {
+                        self.publish_readings(now, &readings);
+                    }
                 }
                 () = clock.sleep_until(next_sample), if samples && responds => {
                     let time = clock.monotonic();
@@ -475,12 +491,13 @@ impl FleetWatcher {
         }
     }
 
-    /// The provider's observation with the daemons' latest reports.
+    /// The provider's observation with the instances' latest reports.
     fn view(&self, observation: &FleetObservation) -> ObservedFleet {
         let mut view = fleet::to_observed_fleet(&self.spec.fleet, observation);
         if let Some(streams) = &self.streams {
             streams.merge(&mut view);
         }
+        self.polls.merge(&mut view);
         view
     }
 

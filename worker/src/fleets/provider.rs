@@ -326,6 +326,8 @@ pub struct InstanceScript {
 pub enum ScriptPurpose {
     /// It delivers a release or sets a mode, and supersedes all earlier ones of its kind.
     Services,
+    /// It reports the services, and supersedes all earlier ones of its kind.
+    Status,
     /// It runs a command, which nothing may interrupt.
     Command,
 }

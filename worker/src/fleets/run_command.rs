@@ -4,7 +4,9 @@
 
 use std::time::Duration;
 
+use oast_daemon::clock::Clock;
 use oast_guest_protocol::{GuestMode, GuestRelease};
+use oast_model::fleet::GuestReport;
 use oast_model::pipeline::STOP_TIMEOUT_MAX;
 
 use super::guest::report::one_line;
@@ -12,6 +14,7 @@ use super::provider::{
     ErrorKind, FleetProvider, InstanceObservation, InstanceScript, ProviderError, ScriptExit,
     ScriptPurpose,
 };
+use super::windows_status::parse_status;
 use crate::windows::execution::{
     ExecutionResult, INTERRUPTED, NO_RELEASE, ResultParts, WindowsExecution,
 };
@@ -121,6 +124,23 @@ pub(super) async fn set_mode(
     let timed = (&script, STOP_TIMEOUT_MAX.duration());
     let output = run(provider, instance, ScriptPurpose::Services, timed).await;
     output.map(drop)
+}
+
+/// The state of the services that should run.
+pub(super) async fn read_status(
+    provider: &dyn FleetProvider,
+    instance: &InstanceObservation,
+    clock: &dyn Clock,
+) -> Result<GuestReport, RunCommandError> {
+    let (script, polled_at) = (app::status_script(), Some(clock.wall()));
+    let timed = (&script, Duration::ZERO);
+    let output = run(provider, instance, ScriptPurpose::Status, timed).await?;
+    let report = parse_status(&output, clock.wall());
+    let report = report.ok_or_else(|| RunCommandError::Broken("printed no status".to_owned()))?;
+    Ok(GuestReport {
+        polled_at,
+        ..report
+    })
 }
 
 /// Starts a command unless the instance has, waits for its end, and fetches the next part of its

@@ -4,6 +4,7 @@ use oast_guest_protocol::{GuestMode, GuestRelease};
 use oast_model::pipeline::{AppCommand, AppService, AppSpec, MAIN_SERVICE};
 use oast_model::windows::{PowerShellValue, native_path, script_call};
 
+use super::execution::NO_RELEASE;
 use super::script::named_value;
 use super::step::RUN;
 use super::{ScriptKey, WindowsScript};
@@ -171,5 +172,12 @@ pub fn running_services_script() -> String {
 pub fn mode_script(mode: GuestMode) -> WindowsScript {
     let parameters = [("Mode", mode_name(mode))];
     let call = script_call(include_str!("scripts/mode.ps1"), &parameters);
+    WindowsScript::new(&format!("{SERVICES}{call}"), None)
+}
+
+/// Prints the state of the services that should run. It changes none of them.
+pub fn status_script() -> WindowsScript {
+    let parameters = [("NoRelease", u64::from(NO_RELEASE).into())];
+    let call = script_call(include_str!("scripts/status.ps1"), &parameters);
     WindowsScript::new(&format!("{SERVICES}{call}"), None)
 }

@@ -279,6 +279,7 @@ impl LeaderReconciler {
                     daemons: view.daemon_versions(fleet, self.term_state.observation(name)),
                     windows_versions: view
                         .windows_versions(fleet, self.term_state.observation(name)),
+                    polled_versions: view.polled_versions(fleet, self.term_state.observation(name)),
                 });
             }
         }

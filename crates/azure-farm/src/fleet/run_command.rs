@@ -25,6 +25,7 @@ const GRACE: Duration = Duration::from_secs(10 * 60);
 const fn name_prefix(purpose: ScriptPurpose) -> &'static str {
     match purpose {
         ScriptPurpose::Services => "oast-services-",
+        ScriptPurpose::Status => "oast-status-",
         ScriptPurpose::Command => "oast-command-",
     }
 }
@@ -49,7 +50,12 @@ impl ProviderInner {
         let machine = instance.logs.resource.as_deref();
         let machine = machine.ok_or_else(|| transient("it has no VM yet".to_owned()))?;
         let prefix = name_prefix(script.purpose);
-        if set.record.is_uniform() && script.purpose == ScriptPurpose::Services {
+        let minds_leftovers = match script.purpose {
+            ScriptPurpose::Services => set.record.is_uniform(),
+            ScriptPurpose::Status => true,
+            ScriptPurpose::Command => false,
+        };
+        if minds_leftovers {
             self.delete_leftovers(machine, prefix)
                 .await
                 .map_err(failed)?;
@@ -96,7 +102,7 @@ impl ProviderInner {
         };
         let result = running.await;
         // Deleting a Run Command ends its script, and a command must outlive a failed read.
-        if (result.is_ok() || script.purpose == ScriptPurpose::Services)
+        if (result.is_ok() || script.purpose != ScriptPurpose::Command)
             && let Err(problem) = self.delete_command(machine, &name).await
         {
             warn!(machine, script = %name, error = %error_chain(&problem), "Failed to delete a finished Run Command.");
@@ -112,8 +118,8 @@ impl ProviderInner {
         }
     }
 
-    /// Deletes the scripts of a worker that has died. An instance of a Uniform set keeps them when it
-    /// is reimaged, and would give the new disk the old release each time.
+    /// Deletes the scripts of a worker that has died. A VM can have only 25. An instance of a Uniform
+    /// set keeps them when it is reimaged, and would give the new disk the old release each time.
     async fn delete_leftovers(&self, machine: &str, prefix: &str) -> Result<(), AzureError> {
         let listed = self.azure.read(&commands::list_in(machine), CALL).await?;
         for command in listed["value"].as_array().into_iter().flatten() {

@@ -23,7 +23,7 @@ use super::repair::{
     create_added_instances, is_left_drained, plan_repair, repair_decision, repair_during_rollout,
 };
 use super::selection::{BatchSelector, NextBatch, PlannedAction, SelectionInput};
-use super::services::{ServiceVerdict, health_fault, judge_services};
+use super::services::{ServiceVerdict, health_fault, judge_services, pending_poll};
 use super::standby::plan_pause;
 use super::undeclared::hold_undeclared;
 use super::unhealthy::{ReplacementInput, replaced_in_batch};
@@ -621,8 +621,9 @@ fn evaluate_batch(
             until: Some(end),
         };
     }
-    let pending =
-        unknown_services.or_else(|| pending_gate(rollout, evaluated_names.len(), &readings));
+    let pending = unknown_services
+        .or_else(|| pending_poll(evaluated_names, situation.seen, end))
+        .or_else(|| pending_gate(rollout, evaluated_names.len(), &readings));
     let Some(reason) = pending else {
         return verdict(true, ReasonCode::BatchPassed);
     };

@@ -21,11 +21,13 @@ pub(super) fn probed_batch(rollout: &Rollout) -> Option<(u32, &RolloutBatch)> {
 /// The probe of a rollout. It stays the same when its batch passes, so that the measurements go on.
 pub fn gate_probe(fleet: &FleetRecord, rollout: &Rollout) -> Option<GateProbe> {
     let (place, batch) = probed_batch(rollout)?;
-    let gates = match (&batch.phase, batch.kind) {
-        // A failed batch is no longer evaluated, but its effects must be observed.
-        (BatchPhase::Failed { .. }, _) | (_, BatchKind::Rollback) => Vec::new(),
-        _ if rollout.skips_waits() => Vec::new(),
-        _ => rollout.gates.clone(),
+    // A failed batch is no longer evaluated, but its effects must be observed.
+    let is_evaluated = !matches!(batch.phase, BatchPhase::Failed { .. })
+        && batch.kind != BatchKind::Rollback
+        && !rollout.skips_waits();
+    let gates = match is_evaluated {
+        true => rollout.gates.clone(),
+        false => Vec::new(),
     };
     let (updated, earlier) = match gates.is_empty() {
         true => (Vec::new(), Vec::new()),
@@ -46,6 +48,7 @@ pub fn gate_probe(fleet: &FleetRecord, rollout: &Rollout) -> Option<GateProbe> {
         updated,
         earlier,
         gates,
+        soak: is_evaluated.then(|| batch.soak.unwrap_or(rollout.strategy.soak)),
     })
 }
 

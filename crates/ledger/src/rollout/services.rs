@@ -1,6 +1,9 @@
-//! Judges the services of an updated instance by its guest daemon's report.
+//! Judges the services of an updated instance by its report.
 
-use oast_model::fleet::{GuestReport, InstanceView, ServiceCondition, ServiceReport};
+use oast_model::fleet::{
+    GuestReport, InstanceView, ObservedFleet, ServiceCondition, ServiceReport,
+};
+use oast_model::names::InstanceName;
 use oast_model::reason::ReasonCode;
 use oast_model::time::Timestamp;
 
@@ -40,6 +43,21 @@ pub(super) fn judge_services(
     let starting = report.inactive_service()?;
     let reason = format!("service {} on instance {name} is starting", starting.name);
     (starting.state == ServiceCondition::Starting).then_some(ServiceVerdict::Unknown(reason))
+}
+
+/// Why a soak that has reached its `end` still waits: an answer from before cannot cover all of it.
+pub(super) fn pending_poll(
+    instances: &[InstanceName],
+    seen: &ObservedFleet,
+    end: Timestamp,
+) -> Option<String> {
+    let is_stale = |report: &GuestReport| report.polled_at.is_some_and(|time| time < end);
+    let mut views = instances.iter().filter_map(|name| seen.instance(name));
+    let view = views.find(|view| view.guest.as_ref().is_some_and(is_stale))?;
+    Some(format!(
+        "instance {} has yet to report its services",
+        view.name
+    ))
 }
 
 /// Why an instance that runs is not healthy.

@@ -8,6 +8,7 @@ use oast_model::time::Timestamp;
 
 use super::plan::{pending_gate, saw_last_batch};
 use super::readiness::obstacles_of;
+use super::services::pending_poll;
 use crate::state::{BatchPhase, OperatorStamp, Rollout, RolloutPhase};
 
 /// What a rollout waits for.
@@ -121,11 +122,9 @@ impl RolloutWait {
             let any = rollout.gates.iter().any(measured);
             return any.then(|| RolloutWait::Gate("its gates have not passed yet".to_owned()));
         };
-        let unread = pending_gate(
-            rollout,
-            rollout.evaluated_instances(place).len(),
-            &observation.readings,
-        );
+        let instances = rollout.evaluated_instances(place);
+        let unread = pending_poll(instances, observation, end)
+            .or_else(|| pending_gate(rollout, instances.len(), &observation.readings));
         unread.map(RolloutWait::Gate)
     }
 

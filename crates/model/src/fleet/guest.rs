@@ -103,12 +103,15 @@ pub struct MemoryKills {
     pub last_at: Timestamp,
 }
 
-/// The status of an instance whose image has the guest daemon.
+/// The status of an instance whose image has the guest daemon, or Windows services.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GuestReport {
     /// Why there is no current status. The other fields are then the last known ones, or empty.
     pub unreachable: Option<String>,
+    /// When the worker last asked, by its clock. A daemon reports by itself, and has no such time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub polled_at: Option<Timestamp>,
     /// The settings revision of its release. See [`GuestReport::lacks_release`] for `None`.
     pub revision: Option<u64>,
     /// The farm has stopped some or all services, because the instance is drained or stands by.
@@ -184,6 +187,7 @@ impl GuestReport {
     pub fn has_same_state(&self, other: &GuestReport) -> bool {
         let GuestReport {
             unreachable,
+            polled_at,
             revision,
             standby,
             modified,
@@ -194,6 +198,7 @@ impl GuestReport {
         } = self;
         (unreachable, revision, standby) == (&other.unreachable, &other.revision, &other.standby)
             && (modified, problem, services) == (&other.modified, &other.problem, &other.services)
+            && *polled_at == other.polled_at
     }
 }
 

@@ -119,6 +119,12 @@ impl AppSpec {
         self.has_processes() && has_drive(self.workdir())
     }
 
+    /// Whether workers ask its instances for their services. The health check covers a single site.
+    pub fn is_polled(&self) -> bool {
+        let mut services = self.services.values();
+        self.is_for_windows() && (services.len() > 1 || services.any(|one| one.site.is_none()))
+    }
+
     /// Whether the image gets the guest daemon.
     pub fn has_daemon(&self) -> bool {
         self.has_processes() && !self.is_for_windows()

@@ -20,6 +20,8 @@ use crate::windows::execution::{ResultParts, WindowsExecution};
 const TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The input is part of the script.
 const INPUT_BYTES_MAX: usize = 32 << 10;
+/// The exit code for a program that cannot be started, as for a missing one on Linux.
+const NOT_STARTED: i32 = 127;
 /// Bytes of output in one message.
 const MESSAGE_BYTES: usize = 64 << 10;
 
@@ -53,7 +55,10 @@ pub(super) async fn run_program(
     }
     match result.outcome {
         GuestRunOutcome::Ended(end) => Ok(end.shell_code()),
-        GuestRunOutcome::NotStarted(why) => Err(why),
+        GuestRunOutcome::NotStarted(why) => {
+            send_message(to, Up::Stderr(format!("{why}\n").into_bytes().into())).await;
+            Ok(NOT_STARTED)
+        }
         GuestRunOutcome::TimedOut => Err("the command was terminated after 30 minutes".to_owned()),
         GuestRunOutcome::Cancelled | GuestRunOutcome::Unknown => {
             Err("the command's outcome is unknown".to_owned())

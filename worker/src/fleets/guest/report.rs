@@ -37,6 +37,7 @@ pub fn guest_report(
     let problem = status.problem.as_deref().filter(|_| is_at_fault);
     GuestReport {
         unreachable: None,
+        polled_at: None,
         revision: status.release.as_ref().map(|release| release.revision),
         standby: status.mode != GuestMode::Serving,
         modified: status.modified,

@@ -333,6 +333,7 @@ mod tests {
         fleet.scale = serde_json::from_value(scale).unwrap();
         let mut watch: FleetWatch = serde_json::from_value(json!({ "fleet": fleet })).unwrap();
         watch.probe = Some(GateProbe {
+            soak: None,
             rollout: RolloutId(Seq::from_u64(9)),
             batch: 0,
             instances: vec!["web-0".parse().unwrap()],

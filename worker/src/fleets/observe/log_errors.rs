@@ -249,6 +249,7 @@ mod tests {
         };
         let instances: Vec<InstanceView> = (0..all).map(view).collect();
         let probe = GateProbe {
+            soak: None,
             rollout: RolloutId(Seq::from_u64(9)),
             batch: 0,
             instances: instances[..new]

@@ -422,6 +422,7 @@ mod tests {
     #[test]
     fn the_webhook_payload_names_the_fleet_version_and_instances() {
         let probe = GateProbe {
+            soak: None,
             rollout: RolloutId(Seq::from_u64(9)),
             batch: 1,
             instances: vec!["a-0".parse().unwrap()],

@@ -1,5 +1,6 @@
-# The end of a boot test: all services of `app` still run.
+# The end of a boot test: all services of `app` still run, and none has exited.
 
-foreach ($service in (Read-Object $OastApp).Services) {
-    if (-not (Test-Running $service)) { throw "the service $($service.Name) is not running" }
+foreach ($record in Update-StartedServices) {
+    if ($record.Exits) { throw "the service $($record.Service.Name) has exited ($($record.Cause))" }
+    if ($record.State -ne 'active') { throw "the service $($record.Service.Name) is not running" }
 }

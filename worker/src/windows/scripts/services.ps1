@@ -5,6 +5,7 @@
 $OastHome = 'C:\ProgramData\Oast'
 $OastApp = "$OastHome\app.xml"
 $OastRelease = "$OastHome\release.xml"
+$OastStarted = "$OastHome\started.xml"
 
 function Wait-Until([scriptblock] $Condition, [double] $Seconds) {
     $watch = [Diagnostics.Stopwatch]::StartNew()
@@ -142,6 +143,47 @@ function Stop-AppService($Service) {
     $null = Wait-Until { -not ($iis.Pools | Where-Object { $_.State -ne 'Stopped' }) } ($Service.StopSeconds + 5)
 }
 
+# The service manager's process identifies a boot. The time of the boot itself moves when the clock is set.
+function Get-Boot {
+    @(Get-CimInstance -ClassName Win32_Process -Filter "Name = 'services.exe'")[0].CreationDate.ToUniversalTime().Ticks
+}
+
+# A service's state, its process, and the cause if it has stopped. IIS replaces the processes of a site by itself.
+function Get-ServiceState($Service) {
+    if ($Service.Site) {
+        if (Test-Running $Service) { return @{ State = 'active'; ProcessId = 1 } }
+        return @{ State = 'failed'; ProcessId = 0; Cause = 'its site or pool has stopped' }
+    }
+    $found = Get-CimInstance -ClassName Win32_Service | Where-Object { $_.Name -eq $Service.Unit }
+    if ($found.State -eq 'Running') { return @{ State = 'active'; ProcessId = $found.ProcessId } }
+    # 1077 is ERROR_SERVICE_NEVER_STARTED.
+    if ($found.State -eq 'Start Pending' -or $found.ExitCode -eq 1077) { return @{ State = 'starting'; ProcessId = $found.ProcessId } }
+    $cause = switch ($found.ExitCode) {
+        1066 { "exit code $($found.ServiceSpecificExitCode)" }
+        1067 { 'crashed' }
+        default { "exit code $_" }
+    }
+    @{ State = 'failed'; ProcessId = 0; Cause = $cause }
+}
+
+# Returns a record for each service that should run. Another process than at the last look counts as an exit.
+function Update-StartedServices {
+    $started, $boot = (Read-Object $OastStarted), (Get-Boot)
+    $records = @(foreach ($last in $started.Records) {
+        $record = if ($started.Boot -eq $boot) { $last } else { @{ Service = $last.Service; Exits = 0 } }
+        $now = Get-ServiceState $record.Service
+        if ($record.ProcessId -and $record.ProcessId -ne $now.ProcessId) {
+            $record.Exits += 1
+            $record.ExitedAt, $record.Cause = [datetime]::UtcNow.Ticks, 'restarted by Windows'
+        }
+        if ($now.Cause) { $record.Cause = $now.Cause }
+        $record.State, $record.ProcessId = $now.State, $now.ProcessId
+        $record
+    })
+    Save-Object $OastStarted @{ Boot = $boot; Records = $records }
+    $records
+}
+
 # Runs exactly the selected services that belong to the mode, now and after a boot.
 function Set-Mode([string] $Mode, [string[]] $Selected = @()) {
     $services = @((Read-Object $OastApp).Services)
@@ -149,14 +191,16 @@ function Set-Mode([string] $Mode, [string[]] $Selected = @()) {
     $names = @($wanted | ForEach-Object { $_.Name })
     # Sites may share a pool, so those that run come last.
     $services | Where-Object { $_.Name -notin $names } | ForEach-Object { Stop-AppService $_ }
+    Save-Object $OastStarted @{ Boot = 0; Records = @($wanted | ForEach-Object { @{ Service = $_ } }) }
     $wanted | ForEach-Object { Start-AppService $_ }
-    # Windows restarts a service one second after it has exited, so a single look could miss a crash.
-    $units = @($wanted | Where-Object { $_.Unit })
+    # A service that cannot use its settings usually exits at once.
+    $seconds = if ($wanted | Where-Object { $_.Unit }) { 5 } else { 0 }
     $watch = [Diagnostics.Stopwatch]::StartNew()
-    while ($units -and $watch.Elapsed.TotalSeconds -lt 5) {
-        foreach ($unit in $units) {
-            if (-not (Test-Running $unit)) { throw "the service $($unit.Name) exited after it had started; see the event log" }
+    while ($true) {
+        foreach ($record in Update-StartedServices | Where-Object { $_.Exits -or $_.State -eq 'failed' }) {
+            throw "the service $($record.Service.Name) exited after it had started ($($record.Cause)); see ``oast fleet logs``"
         }
-        Start-Sleep -Milliseconds 200
+        if ($watch.Elapsed.TotalSeconds -ge $seconds) { break }
+        Start-Sleep -Seconds 1
     }
 }

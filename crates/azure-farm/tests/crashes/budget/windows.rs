@@ -6,12 +6,16 @@ use oast_azure_sim::durations::Durations;
 use oast_daemon::task::TaskPolicy;
 use oast_model::azure::route::{CopyRoute, PublishMode};
 use oast_model::bake::BakedImage;
-use oast_model::fleet::{DeployImage, VersionRef};
-use oast_model::ids::RunId;
+use oast_model::codec::Packed as _;
+use oast_model::fleet::{DeployImage, InstanceView, ObservedFleet, VersionRef};
+use oast_model::ids::{RolloutId, RunId};
 use oast_model::release::{ReleaseRef, ReleaseSettings, SettingsRevision};
 use oast_model::resource::FleetSpec;
+use oast_proto::worker::v1::ObserveFleet;
 use oast_worker::fleets::batch::{AssignedBatch, BatchExecutor};
 use oast_worker::fleets::guest::GuestClient;
+use oast_worker::fleets::observe::{FleetObserver, ObserverOptions};
+use oast_worker::fleets::provider::ProviderSet;
 use oast_worker::publish::ImageGallery as _;
 use serde_json::from_value;
 use tokio::net::TcpListener;
@@ -24,6 +28,8 @@ const APP: &str =
     r"app: { workdir: 'C:\inetpub\wwwroot', services: { web: { site: Default Web Site } } }";
 /// A part of the script that delivers a release.
 const DELIVERY: &str = "-OtherRelease";
+/// A part of the script that reports the services.
+const STATUS: &str = "-NoRelease";
 
 impl Town<'_> {
     /// Bakes the steps of `oast init --windows`, with this page.
@@ -34,17 +40,7 @@ impl Town<'_> {
              {{ run: hosting.exe }}, {{ copy: {{ from: site, to: /inetpub/wwwroot }} }}]"
         );
         let asked = request(stage, (&bake, APP), &["site/index.html"], page);
-        let context = BakeContext {
-            worker: "w-1".parse().expect("a name"),
-            store: stage.store.clone(),
-            finder: Arc::new(Nobody),
-            in_flight: Arc::default(),
-            indexes: Arc::default(),
-            guest_daemon: None,
-            clock: Arc::new(self.clock.clone()),
-            tasks: self.tasks.clone(),
-            metrics: MetricsRegistry::new(),
-        };
+        let context = self.bake_context();
         let attempt = self.attempt(number);
         let baked = self.parts.bakes.bake(&attempt, &context, &asked).await;
         let baked = baked.expect("baked");
@@ -142,6 +138,48 @@ impl Town<'_> {
         );
     }
 
+    /// Watches the soak of these instances until each has reported its services.
+    async fn soak(&self, fleet: &FleetSpec, image: &DeployImage, ids: &[u64]) {
+        let clock = Arc::new(self.clock.clone());
+        let observer = FleetObserver::new(ObserverOptions {
+            providers: ProviderSet {
+                local: None,
+                azure: Some(Arc::new(self.parts.fleets.clone())),
+            },
+            guests: GuestClient::standalone(clock.clone()),
+            clock,
+            tasks: self.tasks.clone(),
+            metrics: MetricsRegistry::new(),
+            prometheus: None,
+            logs: None,
+        });
+        let names = Vec::from_iter(ids.iter().map(|id| format!("web-{id}")));
+        let probe = json!({"rollout": RolloutId(Seq::from_u64(9)), "batch": 0, "instances": names,
+            "gates": [], "soak": "2m"});
+        let watch = json!({"fleet": fleet, "probe": probe, "polled_versions": [image.version]});
+        let watch: oast_model::fleet::FleetWatch = from_value(watch).expect("a watch");
+        observer.watch(vec![ObserveFleet {
+            fleet: "shop".to_owned(),
+            spec: watch.pack().into(),
+        }]);
+        let end = self.clock.wall() + Duration::from_secs(120);
+        let has_answered = |view: &&InstanceView| {
+            let polled_at = view.guest.as_ref().and_then(|report| report.polled_at);
+            polled_at >= Some(end) && view.healthy && names.contains(&view.name.to_string())
+        };
+        let mut answered = 0;
+        while answered < ids.len() {
+            // A batch's default deadline.
+            assert!(self.clock.wall().since(end) < Duration::from_secs(3600));
+            self.clock.sleep(HEALTH).await;
+            for observation in observer.take() {
+                let seen = ObservedFleet::unpack(&observation.body).expect("an observation");
+                answered = seen.instances.iter().filter(has_answered).count();
+            }
+        }
+        observer.pause();
+    }
+
     fn scripts_with(&self, text: &str) -> u64 {
         let runs = self.farm.bench.look("runs");
         let scripts = runs["value"].as_array().into_iter().flatten();
@@ -159,12 +197,15 @@ async fn a_large_windows_set_is_rolled_without_a_refused_call() {
         let farm = Farm::new(&stage).await;
         let town = Town::new(&farm).await;
         let fleet = town.windows_fleet(instances, orchestration).await;
+        let status = json!({"contains": STATUS, "stdout": "shop:1+0\nweb active 0 0\n"});
+        farm.bench.tell("guests", &status);
         let all: Vec<u64> = (0..instances).collect();
         let took = town.takes(async {
             for number in [1, 2] {
                 let image = Box::pin(town.publish_site(number, false)).await;
                 for ids in all.chunks(all.len().div_ceil(4)) {
                     Box::pin(town.deploy_site(&fleet, &image, ids)).await;
+                    Box::pin(town.soak(&fleet, &image, ids)).await;
                 }
             }
         });

@@ -105,6 +105,17 @@ impl Ledger {
         versions
     }
 
+    /// Those of them whose instances are asked for their services.
+    pub fn polled_versions(
+        &self,
+        fleet: &FleetRecord,
+        observation: Option<&ObservedFleet>,
+    ) -> Vec<VersionRef> {
+        let mut versions = self.present_versions(fleet, observation);
+        versions.retain(|one| self.app_of(one).is_some_and(AppSpec::is_polled));
+        versions
+    }
+
     fn present_versions(
         &self,
         fleet: &FleetRecord,

@@ -275,6 +275,7 @@ async fn the_watcher_merges_the_daemons_status_and_keeps_its_stream_across_watch
             checks: Default::default(),
             keeps_probes: false,
             windows_versions: Vec::new(),
+            polled_versions: Vec::new(),
             contents: Vec::new(),
         };
         observer.watch(vec![wire::ObserveFleet {
@@ -379,6 +380,7 @@ async fn many_streams_share_one_ticket_and_their_figures_are_published_on_reques
         checks: Default::default(),
         keeps_probes: false,
         windows_versions: Vec::new(),
+        polled_versions: Vec::new(),
         contents: Vec::new(),
     };
     let streams = StatusStreams::new(daemons, app.bench.farm.process.tasks.clone());

@@ -185,6 +185,21 @@ fn a_soak_does_not_pass_while_the_services_are_unknown() {
 }
 
 #[test]
+fn a_soak_passes_only_with_an_answer_from_its_end() {
+    let polled = |time: Timestamp| GuestReport {
+        polled_at: Some(time),
+        ..report(ServiceCondition::Active, None)
+    };
+    let mut world = soak_with(polled);
+    let waits = world.waits.clone().expect("it waits");
+    assert!(waits.ends_with("to report its services"), "{waits}");
+    let canary = world.seen.instances.last_mut().expect("a canary");
+    canary.merge_guest(polled(world.now));
+    world.reconcile();
+    assert_eq!(canary_phase(&world), Some(BatchPhase::Passed));
+}
+
+#[test]
 fn an_instance_without_a_release_is_repaired_and_an_unreachable_one_is_not() {
     let mut world = serving();
     world.seen.instances[0].merge_guest(GuestReport {

@@ -6,6 +6,7 @@ use oast_model::pipeline::{AppService, AppSpec};
 use oast_model::resource::FleetSpec;
 use oast_model::resource::file::resource_schema;
 
+use crate::state::FleetRecord;
 use crate::state::tests::*;
 
 /// The keys that only the farm and the provider act on, whatever an instance runs.
@@ -13,7 +14,7 @@ const INDEPENDENT: &str = "team provider sets listen domains drain channel drift
     health.interval health.timeout health.healthyAfter health.unhealthyAfter health.replaceAfter \
     scale.prometheus scale.scaleInAfter scale.warmup scale.window";
 /// Keys, a fleet that uses them, and a part of the refusal if there is one.
-const KEYS: [(&str, &str, &str); 12] = [
+const KEYS: [(&str, &str, &str); 13] = [
     ("serve", "serve: { port: 80 }", ""),
     ("health.http", "health: { http: { port: 80 } }", ""),
     ("health.tcp", "", ""),
@@ -36,6 +37,11 @@ const KEYS: [(&str, &str, &str); 12] = [
         "settings",
         "settings: { env: { A: b, a: c } }",
         "only in case",
+    ),
+    (
+        "settings",
+        "settings: { env: { oast_files: b } }",
+        "in any case",
     ),
     (
         "settings",
@@ -83,6 +89,13 @@ fn every_key_of_a_fleet_works_on_windows_or_is_refused_with_the_alternative() {
     world.settle();
     let version = world.version(1);
     assert!(world.ledger.has_windows_app(&version) && !world.ledger.has_daemon(&version));
+    let mut fleet = FleetRecord::clone(world.ledger.fleets().get("web-prod").expect("a fleet"));
+    assert_eq!(world.ledger.polled_versions(&fleet, None), []);
+    fleet.good = Some(version.clone());
+    assert_eq!(
+        world.ledger.polled_versions(&fleet, None),
+        std::slice::from_ref(&version)
+    );
     for (_, keys, expected) in KEYS {
         let spec = fleet_with(keys);
         let health = world.ledger.health_mismatch(&spec, &version);
