@@ -1,5 +1,5 @@
 //! Complete backups: the ledger with the artifacts, logs and hosted repositories that belong to it
-//! (docs/decisions/0099).
+//! (docs/design/storage.md#backups).
 //!
 //! ```text
 //! member (service.rs):  snapshot + index of the files that it needs

@@ -8,7 +8,7 @@
 //!
 //! A position is recorded only after the destination has answered for everything before it, so a
 //! leader that stops in between causes duplicates and never a loss. See
-//! `docs/decisions/0100-leader-export.md`.
+//! `docs/design/integrations.md#the-export`.
 
 mod instances;
 mod monitor;

@@ -11,7 +11,7 @@
 //! * [`space`]: keeps a member with a full disk readable without disrupting the cluster.
 //!
 //! Restore and recovery start a new cluster: another cluster id, so that members of the old one are
-//! refused, and another epoch, so that no number is issued twice (docs/decisions/0018).
+//! refused, and another epoch, so that no number is issued twice (docs/design/ledger.md#restores).
 
 pub mod inspect;
 pub mod private;

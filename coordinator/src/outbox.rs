@@ -5,7 +5,7 @@
 //! ```
 //!
 //! A message is sent before its result is recorded, so a leader that stops in between causes a
-//! duplicate and never a loss. See `docs/decisions/0094-outbox.md`.
+//! duplicate and never a loss. See `docs/design/integrations.md#statuses-and-notifications`.
 
 mod git_host;
 mod mail;

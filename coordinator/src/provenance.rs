@@ -5,9 +5,9 @@
 //!                       -> signature -> artifact store
 //! ```
 //!
-//! Only members sign, because workers run untrusted code (docs/decisions/0020). The run, commit,
-//! pipeline, lease and layers come from the ledger; the result digests come from the lease holder's
-//! report. The same bake gives the same bytes, so signing is idempotent.
+//! Only members sign, because workers run untrusted code (docs/design/images.md#provenance). The
+//! run, commit, pipeline, lease and layers come from the ledger; the result digests come from the
+//! lease holder's report. The same bake gives the same bytes, so signing is idempotent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;

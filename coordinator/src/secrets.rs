@@ -2,7 +2,7 @@
 //!
 //! From cluster version 4, both are in the ledger, encrypted ([`seal`]) with a key that only the
 //! members' configuration holds. Below it, they are files in a shared directory (`folder`), which
-//! `migration` imports once the version rises. See docs/decisions/0062.
+//! `migration` imports once the version rises. See docs/design/access.md#secrets.
 
 mod authority;
 mod fleet;

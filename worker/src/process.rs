@@ -78,7 +78,7 @@ use crate::vm::{self, Hypervisor};
 const GONE_WITHIN: Duration = Duration::from_secs(15 * 60);
 
 /// The worker's Azure back end. The caller supplies it, so that this crate does not depend on the
-/// slow-to-compile Azure client (docs/decisions/0031).
+/// slow-to-compile Azure client (docs/design/azure.md#the-sdk).
 #[derive(Clone, Debug)]
 pub struct AzureServices {
     /// Runs fleets.

@@ -1,4 +1,5 @@
-//! Hosted repositories in the ledger and the artifact store (docs/decisions/0096).
+//! Hosted repositories in the ledger and the artifact store
+//! (docs/design/storage.md#hosted-repositories).
 //!
 //! ```text
 //! fetch   ledger view + cached packs --> workspace --> git upload-pack

@@ -1,4 +1,4 @@
-//! Issues the tickets with which workers reach guest daemons. See docs/decisions/0074.
+//! Issues the tickets with which workers reach guest daemons. See docs/design/instances.md#tickets.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Watches the shared folders, and records their identity in the ledger (docs/decisions/0063).
+//! Watches the shared folders, and records their identity in the ledger
+//! (docs/design/storage.md#identity).
 //!
 //! ```text
 //! every PAUSE, per folder:  check on a thread of its own --> gate, readiness, metrics, log, peers

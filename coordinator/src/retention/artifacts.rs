@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Committing the command first also confirms leadership, so a deposed leader cannot start on stale
-//! state. A collection that outlives its leader is harmless (decision 0095).
+//! state. A collection that outlives its leader is harmless (docs/design/storage.md#collection).
 //!
 //! A finished run keeps its files for the same period after it ends, because they were
 //! stored or touched while it ran.

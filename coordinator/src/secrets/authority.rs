@@ -1,4 +1,5 @@
-//! The instance authority: the key that signs tickets for guest daemons. See docs/decisions/0074.
+//! The instance authority: the key that signs tickets for guest daemons. See
+//! docs/design/instances.md#tickets.
 
 use oast_daemon::random;
 use oast_daemon::secret::Secret;

@@ -1,4 +1,5 @@
-//! Moves the store of a running farm from its folder to an account (docs/decisions/0098).
+//! Moves the store of a running farm from its folder to an account
+//! (docs/design/storage.md#migration).
 //!
 //! ```text
 //! phase       every member (follower.rs)                 the leader (driver.rs)

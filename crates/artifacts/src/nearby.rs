@@ -1,4 +1,4 @@
-//! Reading chunks from the caches of nearby workers (docs/decisions/0097-far-workers.md).
+//! Reading chunks from the caches of nearby workers (docs/design/storage.md#nearby-caches).
 //!
 //! ```text
 //! holder --secret--> member --ticket, key--> reader --ticket--> holder --sealed chunk--> reader

@@ -8,7 +8,7 @@
 //!
 //! A finding depends only on its file, so callers can cache it with the file's layer. Every file is
 //! untrusted input. One that cannot be parsed is reported, and never fails a bake. See
-//! docs/decisions/0086-application-packages.md.
+//! docs/design/images.md#package-lists.
 
 mod archive;
 mod assemble;

@@ -12,7 +12,7 @@
 //! collects the data, members sign, and the CLI displays the results.
 //!
 //! `tests/judges.rs` validates the output with the published schemas, syft, and the SPDX and
-//! in-toto tools. See docs/decisions/0020 for who signs and why.
+//! in-toto tools. See docs/design/images.md#provenance for who signs and why.
 //!
 //! Start reading at [`verify`] and [`sbom`].
 

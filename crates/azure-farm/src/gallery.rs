@@ -9,7 +9,7 @@
 //! Each region has its own upload task and its own definition, such as `web.westeurope`, whose
 //! versions exist only in that region. Regions therefore share no state: a failed one is retried
 //! independently, and no task does a read-modify-write on a region list that another task changes
-//! (docs/decisions/0032).
+//! (docs/design/azure.md#scale-sets).
 //!
 //! Names are derived from run and region, and each step first checks what exists, so a later
 //! attempt or task resumes where the previous one stopped. Another farm has the same names, so

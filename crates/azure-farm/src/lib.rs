@@ -9,7 +9,8 @@
 //! * `cleanup` deletes orphaned resources, and `doctor` checks a worker's configuration.
 //!
 //! This crate implements the cloud traits of `worker` with the client in `azure`, so that those two
-//! compile independently (docs/decisions/0031). It does not plan rollouts; the leader does.
+//! compile independently (docs/design/azure.md#the-sdk). It does not plan rollouts; the leader
+//! does.
 //!
 //! Start reading at `gallery.rs`, `fleet.rs` or `bake.rs`.
 

@@ -2,7 +2,7 @@
 //!
 //! A document comes from a peer that is not trusted yet. It encloses only its signer's certificate,
 //! so intermediates are downloaded from the addresses in that certificate, but only from listed
-//! hosts. Revocation is not checked (docs/decisions/0077).
+//! hosts. Revocation is not checked (docs/design/instances.md#identity-on-azure).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Process plumbing shared by every `oast` daemon (docs/decisions/0002).
+//! Process plumbing shared by every `oast` daemon (docs/design/code.md#crates).
 //!
 //! It provides a clock, named tasks, shutdown, secret values, configuration, logging, metrics and
 //! a locked data directory.

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! There are two phases because `ENV PATH=/app:$PATH` depends on the base's configuration
-//! (docs/decisions/0083). What is not supported is an error with its line. Nothing here touches a
-//! disk, a clock or a network.
+//! (docs/design/bakes.md#dockerfiles). What is not supported is an error with its line. Nothing
+//! here touches a disk, a clock or a network.
 
 mod encoding;
 mod error;

@@ -9,7 +9,7 @@
 //!
 //! Callers pass plain text, which is shortened and escaped for each host. Every operation can be
 //! repeated, and none retries: a [`GitHostError`] says whether and when that makes sense. See
-//! `docs/decisions/0092-git-hosts.md`.
+//! `docs/design/integrations.md#git-hosts`.
 
 mod client;
 mod error;

@@ -16,7 +16,8 @@
 //! A daemon lives as long as its image, so a worker meets daemons of every earlier release. New
 //! fields therefore need a default, and a daemon refuses a request that it does not know.
 //!
-//! [`app`] and [`layout`] describe what a bake adds to an image. See docs/decisions/0073.
+//! [`app`] and [`layout`] describe what a bake adds to an image. See
+//! docs/design/instances.md#the-guest-daemon.
 
 pub mod app;
 mod bytes;

@@ -2,7 +2,7 @@
 //!
 //! Services, hooks, health checks and `exec` all enter one in the same way. A process gets a mount
 //! namespace of its own with the tree as its root, and shares the machine's network and processes.
-//! This separates files, and is no security boundary. See docs/decisions/0084.
+//! This separates files, and is no security boundary. See docs/design/instances.md#containers.
 
 mod entry;
 mod tree;

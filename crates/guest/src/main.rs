@@ -12,7 +12,8 @@
 //! ```
 //!
 //! The same program has short-lived commands for the units and for a root shell; see [`USAGE`].
-//! It uses threads and blocking calls, because it must stay small. See docs/decisions/0073.
+//! It uses threads and blocking calls, because it must stay small. See
+//! docs/design/instances.md#the-guest-daemon.
 
 mod container;
 mod container_health;

@@ -9,7 +9,7 @@
 //!
 //! Errors never contain credentials, and text from a server is bounded and safe for terminals. The
 //! client does not retry failures, because only the caller knows whether that is safe. See
-//! `docs/decisions/0054-http-client.md`.
+//! `docs/design/integrations.md#one-http-client`.
 
 mod blocking;
 mod cidr;

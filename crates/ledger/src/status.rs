@@ -3,7 +3,7 @@
 //! Each has one function here. The API sends its result, pages and the CLI display it, and metrics
 //! export it, so that no view derives a status of its own. A status is never stored.
 //!
-//! See `docs/decisions/0065-status.md`.
+//! See `docs/design/ledger.md#status`.
 
 mod fleet;
 mod pipeline;

@@ -7,7 +7,7 @@
 //!
 //! A deserializer stops at its first error; users want all of them at once. So the tree is read key
 //! by key, with [`DocumentReader`] holding the position, the path and the list of problems
-//! (docs/decisions/0005).
+//! (docs/design/code.md#file-formats).
 
 pub mod diagnostic;
 mod explain;

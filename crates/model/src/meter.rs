@@ -1,4 +1,4 @@
-//! A team's usage by calendar month. See docs/decisions/0104-usage.md.
+//! A team's usage by calendar month. See docs/design/scheduling.md#usage-and-quotas.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -2,7 +2,7 @@
 //!
 //! The ledger and work orders hold plain values and the version numbers of secrets. The leader adds
 //! the secrets' values to a lease, and the worker combines both with [`ReleaseSettings::resolve`].
-//! See `docs/decisions/0075-releases.md`.
+//! See `docs/design/rollouts.md#releases`.
 
 pub mod user_data;
 

@@ -1,6 +1,6 @@
 //! Where tasks may run: the `placement` key of teams and pipelines, and the site of a worker.
 //!
-//! See docs/decisions/0103-placement.md.
+//! See docs/design/scheduling.md#placement.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The provider knows only the farm's callback, which the pages use too. The OAuth `state` carries
-//! the CLI's port, so members store nothing. See docs/decisions/0102-cli-sign-in.md.
+//! the CLI's port, so members store nothing. See docs/design/access.md#sign-in.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -7,7 +7,7 @@
 //!
 //! This crate does not run Packer. Unsupported features are rejected with a location, a reason and
 //! a fix, never silently ignored. Nothing here touches a disk, a clock or a network: files come
-//! from [`files::TemplateFiles`], the time is an argument (docs/decisions/0030).
+//! from [`files::TemplateFiles`], the time is an argument (docs/design/bakes.md#packer-templates).
 //!
 //! Start reading at [`map`].
 

@@ -11,7 +11,7 @@
 //! - [`json`]: JSON with source positions, for legacy templates.
 //!
 //! Nesting is bounded ([`parser::NESTING_MAX`], [`HEIGHT_MAX`]), so no input can exhaust the stack,
-//! neither here nor where the tree is walked (docs/decisions/0030).
+//! neither here nor where the tree is walked (docs/design/bakes.md#packer-templates).
 
 mod expression;
 pub mod json;

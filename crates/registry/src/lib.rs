@@ -7,7 +7,7 @@
 //!
 //! A registry is untrusted: every document and blob is limited in size and checked against its
 //! digest. The cache never replaces the registry's access check, so teams can share it. All calls
-//! block. See `docs/decisions/0082-registry-images.md`.
+//! block. See `docs/design/bakes.md#registries`.
 
 mod blob_cache;
 mod digest;

@@ -12,7 +12,7 @@
 //! D-Bus, and what that writes is taken out of the layer again ([`traces`]). Then the services start
 //! that a machine would be running at this point ([`units`], [`carried`]).
 //!
-//! See docs/decisions/0088-booted-machine-steps.md.
+//! See docs/design/bakes.md#machine-steps.
 
 use std::fs;
 use std::io::Write as _;

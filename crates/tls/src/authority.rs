@@ -8,8 +8,8 @@
 //!        '- workers' certificates
 //! ```
 //!
-//! A certificate never outlives its issuer. docs/decisions/0011 explains why members hold issuers,
-//! and the impact of a stolen one.
+//! A certificate never outlives its issuer. docs/design/access.md#certificates explains why members
+//! hold issuers, and the impact of a stolen one.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -4,7 +4,7 @@
 //! tokens are the sequence of the command that created them. The epoch in the high bits increases
 //! on restore and on forced recovery, so that no number is ever issued twice. It is the time of the
 //! restore in seconds since [`EPOCH_ORIGIN`], so that a second restore from the same backup does
-//! not repeat the numbers of the first (docs/decisions/0018).
+//! not repeat the numbers of the first (docs/design/ledger.md#restores).
 
 use std::fmt;
 use std::str::FromStr;

@@ -31,7 +31,7 @@ const NOWHERE: &str = "http://127.0.0.1:9";
 /// Collects TOML files and TOML code blocks, each with its location.
 fn collect(path: &Path, examples: &mut Vec<(String, String)>) -> Result<()> {
     let extension = path.extension().unwrap_or_default();
-    if path.is_dir() && !path.ends_with("decisions") {
+    if path.is_dir() {
         for entry in fs::read_dir(path)? {
             collect(&entry?.path(), examples)?;
         }

@@ -10,7 +10,7 @@
 //!
 //! A backend does not look up, claim, report or count layers, and never sees a step that only
 //! changes settings. Dropping any of its futures stops the work; threads that continue must keep
-//! their resources through `holding` (docs/decisions/0050).
+//! their resources through `holding` (docs/design/scheduling.md#cancellation).
 
 use std::time::Duration;
 

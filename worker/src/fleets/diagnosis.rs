@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The leader has authorized the user, and has recorded a command in the audit log. A call is not a
-//! task and holds no slot or lease. See docs/decisions/0079.
+//! task and holds no slot or lease. See docs/design/instances.md#logs-and-commands.
 
 pub(crate) mod exec;
 mod inventory;

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! [`FleetDaemons::open`] performs all of these steps, so no caller can send to an instance, or read
-//! from one, that has not proved who it is. See docs/decisions/0074.
+//! from one, that has not proved who it is. See docs/design/instances.md#tickets.
 
 mod call;
 pub mod release;

@@ -369,7 +369,7 @@ pub fn check_direct(workspace: &CargoWorkspace) -> Vec<TidyProblem> {
     for package in workspace.members() {
         let place = manifest_of(workspace, &package.name);
         let Some((_, allowed)) = ARROWS.iter().find(|(name, _)| *name == package.name) else {
-            problems.push(TidyProblem::new(place, "a new crate: add its arrows to xtask/src/tidy/arrows.rs and a page under docs/decisions/"));
+            problems.push(TidyProblem::new(place, "a new crate: add its arrows to xtask/src/tidy/arrows.rs and a row to ARCHITECTURE.md"));
             continue;
         };
         let ours = package.dependencies.iter().filter(|dep| dep.path.is_some());

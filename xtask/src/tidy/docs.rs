@@ -1,21 +1,19 @@
-//! Checks that decision pages have their sections, that guides are short and that links resolve.
+//! Checks that guides are short, and that links and the pages that code names exist.
 
-use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 use super::TextFile;
 use crate::problem::TidyProblem;
 
-/// The required sections of every decision page, in order.
-const SECTIONS: [&str; 5] = [
-    "Context",
-    "Options",
-    "Choice",
-    "Drawbacks",
-    "When to revisit",
+/// The parts of the manual.
+const PARTS: [&str; 6] = [
+    "design",
+    "guides",
+    "operations",
+    "reference",
+    "runbooks",
+    "tutorial",
 ];
-
-const DECISIONS: &str = "docs/decisions";
 
 /// The pages that teach. They are read from top to bottom, unlike the others.
 const GUIDES: [&str; 6] = [
@@ -44,44 +42,34 @@ pub fn long_guides(texts: &[TextFile]) -> Vec<TidyProblem> {
     texts.iter().filter(is_guide).filter_map(too_long).collect()
 }
 
-/// Checks name, number and sections of each decision page.
-pub fn check_decision_pages(texts: &[TextFile]) -> Vec<TidyProblem> {
+/// Checks the pages and headings that comments, messages, alerts and examples name.
+pub fn check_named_pages(texts: &[TextFile], paths: &[PathBuf]) -> Vec<TidyProblem> {
+    let root = TextFile {
+        path: "README.md".into(),
+        text: String::new(),
+    };
     let mut problems = Vec::new();
-    let mut numbers = BTreeSet::new();
-    for page in texts.iter().filter(|file| file.path.starts_with(DECISIONS)) {
-        let place = page.path.display().to_string();
-        let stem = page
-            .path
-            .file_stem()
-            .and_then(|s| s.to_str())
-            .unwrap_or_default();
-        if stem == "README" || stem == "template" {
-            continue;
-        }
-        let number = stem
-            .split_once('-')
-            .map(|(number, _)| number)
-            .unwrap_or_default();
-        if number.len() != 4 || !number.bytes().all(|b| b.is_ascii_digit()) {
-            problems.push(TidyProblem::new(&place, "name it NNNN-what-was-decided.md"));
-        } else if !numbers.insert(number.to_owned()) {
-            problems.push(TidyProblem::new(
-                &place,
-                format!("number {number} is taken; take the next"),
-            ));
-        }
-        let headings: Vec<&str> = page
-            .text
-            .lines()
-            .filter_map(|line| line.strip_prefix("## "))
-            .map(str::trim)
-            .collect();
-        if headings != SECTIONS {
-            let what = format!("has the sections {headings:?}; a decision has {SECTIONS:?}");
-            problems.push(TidyProblem::new(&place, what));
+    for file in texts.iter().filter(|file| file.extension() != "md") {
+        for (at, line) in file.text.lines().enumerate() {
+            for target in named_pages(line) {
+                if let Some(why) = broken_link_reason(&root, target, texts, paths) {
+                    let what = format!("page {target}: {why}");
+                    problems.push(TidyProblem::new(file.place(at + 1), what));
+                }
+            }
         }
     }
     problems
+}
+
+/// Every path of a page of the manual in a line, with its heading.
+fn named_pages(line: &str) -> impl Iterator<Item = &str> {
+    let is_in_path = |c: char| c.is_ascii_alphanumeric() || "/.#-_".contains(c);
+    line.match_indices("docs/").filter_map(move |(at, folder)| {
+        let target = line[at..].split(|c: char| !is_in_path(c)).next()?;
+        let (part, page) = target[folder.len()..].split_once('/')?;
+        (PARTS.contains(&part) && page.contains(".md")).then(|| target.trim_end_matches('.'))
+    })
 }
 
 /// Checks that relative links point to an existing file (and heading).
@@ -236,24 +224,19 @@ mod tests {
     }
 
     #[test]
-    fn a_decision_without_its_sections_or_with_a_taken_number_is_found() {
-        let good = "# T\n## Context\n## Options\n## Choice\n## Drawbacks\n## When to revisit\n";
-        let texts = [
-            page("docs/decisions/0001-a.md", good),
-            page("docs/decisions/0001-b.md", good),
-            page("docs/decisions/c.md", "# T\n"),
-        ];
-        let places: Vec<String> = check_decision_pages(&texts)
-            .into_iter()
-            .map(|p| p.place)
-            .collect();
-        assert_eq!(
-            places,
-            [
-                "docs/decisions/0001-b.md",
-                "docs/decisions/c.md",
-                "docs/decisions/c.md"
-            ]
+    fn a_page_or_heading_that_code_names_must_exist() {
+        // This file is checked too.
+        let folder = ["docs", "design"].join("/");
+        let code = format!(
+            "// See {folder}/a.md#two-words.\n// ({folder}/a.md#gone)\n\"{folder}/b.md\"\ndocs/c.md\n"
         );
+        let texts = [
+            page("src/a.rs", &code),
+            page(&format!("{folder}/a.md"), "# Two words\n"),
+        ];
+        let paths: Vec<PathBuf> = texts.iter().map(|text| text.path.clone()).collect();
+        let problems = check_named_pages(&texts, &paths);
+        let places: Vec<String> = problems.into_iter().map(|p| p.place).collect();
+        assert_eq!(places, ["src/a.rs:2", "src/a.rs:3"]);
     }
 }

@@ -1,8 +1,8 @@
 //! Scale sets with Flexible orchestration: the farm creates each VM from its target version.
 //!
 //! The set has no profile, so Azure never creates VMs itself and cannot spread an unproven image
-//! (docs/decisions/0032). A replaced instance is a new machine: the old one is deleted once
-//! Azure has provisioned it, so a set needs spare capacity for one batch (replacement.rs).
+//! (docs/design/azure.md#scale-sets). A replaced instance is a new machine: the old one is deleted
+//! once Azure has provisioned it, so a set needs spare capacity for one batch (replacement.rs).
 //!
 //! ```text
 //! VM            one per instance, named after the operation that created it

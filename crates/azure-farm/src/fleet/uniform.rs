@@ -10,7 +10,8 @@
 //!
 //! VMs that Azure creates therefore get no traffic until the farm admits them. Instances are
 //! upgraded in place: they keep their number and address, and need no spare capacity. There is one
-//! image at a time: another one waits until pending VMs have finished (docs/decisions/0032).
+//! image at a time: another one waits until pending VMs have finished
+//! (docs/design/azure.md#scale-sets).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

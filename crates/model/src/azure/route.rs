@@ -1,4 +1,4 @@
-//! Chooses the copy of an image that a new Azure VM starts from (docs/decisions/0069).
+//! Chooses the copy of an image that a new Azure VM starts from (docs/design/azure.md#fast-copies).
 //!
 //! The image, the VMs and the batch each contribute obstacles. The fastest route that no obstacle
 //! rules out wins. What Azure does not document for a route counts as an obstacle to it.

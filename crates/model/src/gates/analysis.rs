@@ -7,7 +7,7 @@
 //!
 //! Crashes count from the start. Every other signal must persist before it fails a batch, because a
 //! new instance differs from old ones for harmless reasons: it compiles, fills caches and opens
-//! connections. See docs/decisions/0078-analysis-and-autoscaling.md.
+//! connections. See docs/design/rollouts.md#canary-analysis.
 
 mod evidence;
 mod signals;

@@ -2,7 +2,7 @@
 //!
 //! Errors are counted per minute with a heartbeat, so sides of different sizes are comparable. A VM
 //! without heartbeats has not logged zero errors: nothing is known about it. See
-//! docs/decisions/0070-instance-logs.md.
+//! docs/design/azure.md#instance-logs.
 
 use crate::fleet::{GateMeasurement, GateOutcome, GateValues};
 use crate::pipeline::{Decimal, LogErrorsGate};

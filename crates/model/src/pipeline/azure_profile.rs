@@ -1,4 +1,5 @@
-//! What the distributions' own images for Azure have besides their agents (docs/decisions/0067).
+//! What the distributions' own images for Azure have besides their agents
+//! (docs/design/azure.md#agents).
 //!
 //! Sources: `config_space` of debian-cloud-images, `docs/azure` of canonical/ubuntu-cloud-docs, the rules of
 //! Azure/azure-vm-utils, and Microsoft's pages on time synchronization and accelerated networking.

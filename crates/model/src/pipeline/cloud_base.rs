@@ -1,4 +1,4 @@
-//! The packages that a distribution base needs on Azure (docs/decisions/0067).
+//! The packages that a distribution base needs on Azure (docs/design/azure.md#agents).
 //!
 //! The source task adds them to `bake.packages`. They are then ordinary inputs of the base's key,
 //! and the keys of all other pipelines do not depend on this module.

@@ -1,4 +1,5 @@
-//! Finds the operations of a step that need a kernel of their own. See decision 0089.
+//! Finds the operations of a step that need a kernel of their own. See
+//! docs/design/bakes.md#the-sandbox.
 //!
 //! | The step | The guard |
 //! | --- | --- |

@@ -2,7 +2,7 @@
 //!
 //! The farm stores such an object under a key. The first team to use a name gets the bare name as
 //! its key, and every other team gets `TEAM/NAME`. Output shows the key, and a key always resolves
-//! to its own object. See `docs/decisions/0055-team-names.md`.
+//! to its own object. See `docs/design/access.md#names-and-owners`.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! How far the leader has exported the farm's records (docs/decisions/0100).
+//! How far the leader has exported the farm's records (docs/design/integrations.md#the-export).
 //!
 //! The records themselves are the history and the members' change feed, so the ledger holds only a
 //! position for each destination.

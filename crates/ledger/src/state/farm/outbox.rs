@@ -7,7 +7,8 @@
 //!
 //! An entry is written by the command that causes it, so no crash can come between an event and its
 //! entry. Entries hold facts; [`crate::delivery`] words and schedules them. A farm without `statuses`
-//! and `notifications` stores nothing here. See `docs/decisions/0094-outbox.md`.
+//! and `notifications` stores nothing here. See
+//! `docs/design/integrations.md#statuses-and-notifications`.
 
 mod failures;
 mod message;

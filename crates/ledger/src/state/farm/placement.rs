@@ -1,4 +1,5 @@
-//! Where the store is, and its migration from a folder to an account (docs/decisions/0098).
+//! Where the store is, and its migration from a folder to an account
+//! (docs/design/storage.md#migration).
 //!
 //! ```text
 //! Begin --> Checking --Advance--> Copying --Advance--> Switching --Advance--> Done

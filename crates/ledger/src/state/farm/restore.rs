@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Each fleet has its own decision. The one for the whole farm also covers the runs that were open,
-//! and whatever expires. See `docs/decisions/0018-restore-epochs.md`.
+//! and whatever expires. See `docs/design/ledger.md#restores`.
 
 mod differences;
 mod numbers;

@@ -1,4 +1,4 @@
-//! The identity of the folders that the members share (docs/decisions/0063).
+//! The identity of the folders that the members share (docs/design/storage.md#identity).
 
 use oast_model::digest::Digest;
 use oast_model::feature::Feature;

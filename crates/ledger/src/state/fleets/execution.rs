@@ -8,7 +8,7 @@
 //! Each stage is a task of its own, so the log records that an instance exists before its command
 //! starts. The fleet owns the tasks: an instance is deleted even if its rollout ends first. See
 //! [`crate::state::rollouts::hook`] and [`super::job`] for what starts executions, and
-//! `docs/decisions/0076-hooks-and-jobs.md`.
+//! `docs/design/rollouts.md#hooks-and-jobs`.
 
 mod lost;
 

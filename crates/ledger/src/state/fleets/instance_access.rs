@@ -1,5 +1,5 @@
 //! The way into instances: the key that signs tickets, what a lease entitles its worker to, and which
-//! fleets need a version with the guest daemon. See docs/decisions/0074.
+//! fleets need a version with the guest daemon. See docs/design/instances.md#tickets.
 
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 //!
 //! An automatic replacement is a repair. A restart is a rollout from the fleet's good version to the
 //! same version, so it has the budget, surge, waves and controls of any rollout. The planner's part
-//! is in [`crate::rollout`]; see also `docs/decisions/0064-instance-replacement.md`.
+//! is in [`crate::rollout`]; see also `docs/design/rollouts.md#unhealthy-instances`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! The size of an autoscaled fleet. It is the `count` of its sets, so the planner creates and removes
-//! instances as it does after any resize. See docs/decisions/0078-analysis-and-autoscaling.md.
+//! instances as it does after any resize. See docs/design/rollouts.md#autoscaling.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -6,7 +6,7 @@
 //! ExpireVersions  --> checks again, without instances --> the versions are deleted
 //! ```
 //!
-//! See docs/decisions/0071-version-expiry.md.
+//! See docs/design/images.md#expiry.
 
 mod uses;
 

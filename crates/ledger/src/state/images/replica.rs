@@ -1,4 +1,5 @@
-//! Versions that roll out on Azure before their full replica exists (docs/decisions/0069).
+//! Versions that roll out on Azure before their full replica exists
+//! (docs/design/azure.md#fast-copies).
 //!
 //! ```text
 //! publish tasks report fast copies --> Pending --every region's replica task--> Complete

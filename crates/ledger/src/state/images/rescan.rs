@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A result blocks nothing. A scanner also fails when it cannot fetch its data, and that must not
-//! stop a rollback or a repair. See docs/decisions/0086-application-packages.md.
+//! stop a rollback or a repair. See docs/design/images.md#package-lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -7,7 +7,7 @@
 //!
 //! A stored pipeline keeps the name `OWNER/NAME`, whatever the image's key is. It therefore reserves
 //! no key, and a private image looks like a missing one. Steps and ancestry record keys, so
-//! revocations keep following them after a grant ends. See docs/decisions/0085-shared-images.md.
+//! revocations keep following them after a grant ends. See docs/design/images.md#sharing.
 
 use std::collections::BTreeSet;
 use std::fmt;

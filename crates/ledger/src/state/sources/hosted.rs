@@ -1,5 +1,5 @@
 //! Hosted repositories whose refs are in the ledger and whose objects are artifacts
-//! (docs/decisions/0096).
+//! (docs/design/storage.md#hosted-repositories).
 //!
 //! ```text
 //! Begin --> the member stores blobs --> Push, AddLfsObjects or Compact, or else End

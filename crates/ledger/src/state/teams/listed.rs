@@ -3,7 +3,7 @@
 //! At cluster version 3, such an entry matched users and groups alike, and the configuration does
 //! not say which was intended. A farm that had that version therefore lets the first sign-in that
 //! matches an entry settle its kind, as the first sign-in binds a name. Members decide, because only
-//! they have the lists; the ledger keeps the result. See docs/decisions/0061-user-bindings.md.
+//! they have the lists; the ledger keeps the result. See docs/design/access.md#user-names.
 
 use std::collections::BTreeMap;
 

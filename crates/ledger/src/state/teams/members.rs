@@ -1,7 +1,7 @@
 //! What a team's own administrators change: its members, and the tokens of those who leave.
 //!
 //! They can list any user, so membership never decides which tokens they reach. Only tokens that are
-//! restricted to the team count. See `docs/decisions/0101-team-members.md`.
+//! restricted to the team count. See `docs/design/access.md#team-members`.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,7 +1,7 @@
 //! Keeps each team's meter: a lease counts when it ends, and holdings count when they change.
 //!
 //! The meters are live records, so they outlast pruned history and leaders. See
-//! docs/decisions/0104-usage.md.
+//! docs/design/scheduling.md#usage-and-quotas.
 
 use std::collections::BTreeMap;
 

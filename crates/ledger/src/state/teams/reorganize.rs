@@ -1,7 +1,7 @@
 //! Renames a team, or moves objects to another team.
 //!
 //! No key changes, and neither does the name under which caches, instances and cloud resources know a
-//! team. So no instance notices. See docs/decisions/0105-reorganizing.md.
+//! team. So no instance notices. See docs/design/access.md#names-and-owners.
 
 mod rename;
 mod selection;

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Teams list names, because people can read them. Providers let users change their names, so only
-//! the account identifies a user. See docs/decisions/0061-user-bindings.md.
+//! the account identifies a user. See docs/design/access.md#user-names.
 
 use std::fmt;
 

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! A worker without a site meets no placement, so a restart in another region never benefits from the
-//! earlier record. See docs/decisions/0103-placement.md.
+//! earlier record. See docs/design/scheduling.md#placement.
 
 use oast_model::ids::LeaseToken;
 use oast_model::names::{TeamName, WorkerName};

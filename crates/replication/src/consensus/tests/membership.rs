@@ -368,7 +368,8 @@ async fn a_leader_without_quorum_answers_no_membership_request() {
     }
 }
 
-/// `docs/decisions`: deadlines are stamped by the leader's calendar, so a wrong one must not lead.
+/// docs/design/ledger.md#time: deadlines are stamped by the leader's calendar, so a wrong one must
+/// not lead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_a_wrong_clock_hands_leadership_over_until_it_is_right() {
     let group = Group::of_three(58, options());
