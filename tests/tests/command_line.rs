@@ -1,6 +1,7 @@
 //! The command line on the recorded farm of release 0.1.1, whose IDs and times are fixed. It has a
 //! successful, a failed and a cancelled run, and a paused rollout.
 
+mod everyday;
 mod help_examples;
 mod snapshots;
 

@@ -13,6 +13,7 @@ pub mod errors;
 pub mod farm;
 pub mod fleets;
 pub mod images;
+pub mod logs;
 pub mod man;
 pub mod noun;
 pub mod resource;
@@ -21,6 +22,7 @@ pub mod runs;
 pub mod search;
 pub mod sources;
 pub mod status;
+mod subject;
 pub mod teams;
 pub mod workers;
 

@@ -1,4 +1,4 @@
-//! `oast --help`: groups the commands by purpose, daily commands first.
+//! `oast --help` lists the everyday commands, and `oast help` all of them by purpose.
 
 mod examples;
 mod suggestion;
@@ -9,12 +9,35 @@ use clap::Command;
 
 pub use suggestion::explain_unknown_command;
 
+/// The start of the main help, in clap's syntax.
+const HELP_HEAD: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n";
+
+/// The commands of `oast --help`, from the first day to an incident.
+const EVERYDAY: &[&str] = &[
+    "quickstart",
+    "login",
+    "init",
+    "validate",
+    "apply",
+    "secret",
+    "run",
+    "status",
+    "watch",
+    "logs",
+    "approve",
+    "promote",
+    "rollback",
+    "retry",
+    "doctor",
+];
+
 /// Every visible command, under its heading.
 const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Daily work",
         &[
-            "status", "run", "watch", "logs", "rollout", "fleet", "image", "search", "compare",
+            "status", "run", "watch", "logs", "approve", "promote", "rollback", "rollout", "fleet",
+            "image", "search", "compare",
         ],
     ),
     (
@@ -78,14 +101,30 @@ fn visible_commands<'a>(parent: &'a Command, path: &str) -> Vec<(String, &'a Com
     commands
 }
 
-/// Adds the grouped command list to the help.
-pub fn with_command_groups(command: Command) -> Command {
+/// Makes the help fit one screen.
+pub fn with_everyday_commands(command: Command) -> Command {
+    let list = format_groups(&command, &[("Commands", EVERYDAY)]);
+    command.help_template(format!(
+        "{HELP_HEAD}{list}`oast help` lists all commands. `oast COMMAND --help` has examples."
+    ))
+}
+
+/// Adds the grouped list of all commands to the help.
+pub fn with_all_commands(command: Command) -> Command {
+    let head = *command.get_styles().get_header();
+    let list = format_groups(&command, &GROUPS);
+    command.help_template(format!(
+        "{HELP_HEAD}{list}{head}Options:{head:#}\n{{options}}{{after-help}}"
+    ))
+}
+
+fn format_groups(command: &Command, groups: &[(&str, &[&str])]) -> String {
     let head = *command.get_styles().get_header();
     let literal = *command.get_styles().get_literal();
-    let names = GROUPS.iter().flat_map(|(_, names)| names.iter());
+    let names = groups.iter().flat_map(|(_, names)| names.iter());
     let width = names.map(|name| name.len()).max().unwrap_or_default();
     let mut text = String::new();
-    for (title, names) in GROUPS {
+    for (title, names) in groups {
         // Writing to a String does not fail.
         let _ = writeln!(text, "{head}{title}:{head:#}");
         for subcommand in names
@@ -102,10 +141,7 @@ pub fn with_command_groups(command: Command) -> Command {
         }
         text.push('\n');
     }
-    let template = format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{text}{head}Options:{head:#}\n{{options}}{{after-help}}"
-    );
-    command.help_template(template)
+    text
 }
 
 #[cfg(test)]
@@ -132,13 +168,22 @@ mod tests {
         listed.dedup();
         assert_eq!(listed.len(), count, "a command is listed twice");
         assert_eq!(listed, all.into_iter().collect::<Vec<_>>());
-        let help = with_command_groups(Cli::command())
+        let help = with_all_commands(Cli::command())
             .term_width(80)
             .render_help()
             .to_string();
         let long = help.lines().find(|line| line.chars().count() > 80);
         assert_eq!(long, None);
         assert!(help.contains("Daily work:") && help.contains("Exit codes:"));
+    }
+
+    #[test]
+    fn the_everyday_help_fits_a_screen_of_24_lines() {
+        let mut command = with_everyday_commands(Cli::command()).term_width(80);
+        let help = command.render_long_help().to_string();
+        assert!(help.lines().count() < 24, "{help}");
+        let listed = help.lines().filter(|line| line.starts_with("  "));
+        assert_eq!(listed.count(), EVERYDAY.len());
     }
 
     #[test]

@@ -40,15 +40,15 @@ use crate::output::OutputFormat;
 const GOLDEN_PATH: &str = "\
 Oast bakes machine images from Git and rolls them out.
 
-  oast quickstart              run a demo farm on this machine
-  oast init                    create an oast.yaml in your repository
-  oast run                     bake, test and roll out your files
-  oast status                  show where your commit is deployed
-  oast watch                   follow the newest run
-  oast fleet show FLEET        show what each instance runs
-  oast rollout rollback FLEET  roll back to the last stable version
+  oast quickstart  run a demo farm on this machine
+  oast init        create an oast.yaml in your repository
+  oast run         bake, test and roll out your files
+  oast status      show where your commit is deployed
+  oast watch       follow the newest run
+  oast logs FLEET  print what a fleet's instances log
+  oast rollback    return to the last stable version
 
-For all commands, run `oast --help`.
+For more commands, run `oast --help`.
 ";
 
 /// A build farm that bakes virtual-machine images and rolls them out
@@ -78,7 +78,10 @@ pub enum TopCommand {
     Watch(command::runs::watch::WatchArgs),
     Cancel(command::runs::watch::CancelArgs),
     Retry(command::runs::retry::Args),
-    Logs(command::runs::logs::Args),
+    Logs(command::logs::Args),
+    Rollback(command::rollouts::rollback::Args),
+    Approve(command::rollouts::approve::Args),
+    Promote(command::fleets::promote::Args),
     Image(command::images::image::Args),
     Pipeline(command::runs::pipeline::Args),
     Compare(command::images::compare::Args),
@@ -166,7 +169,11 @@ fn report_parse_error(err: &clap::Error) -> ProcessExit {
 }
 
 fn parse_cli() -> Result<Cli, clap::Error> {
-    let mut command = help::with_command_groups(help::with_details(Cli::command()));
+    let command = help::with_details(Cli::command());
+    let mut command = match std::env::args_os().nth(1).is_some_and(|it| it == "help") {
+        true => help::with_all_commands(command),
+        false => help::with_everyday_commands(command),
+    };
     let matches = command.try_get_matches_from_mut(std::env::args_os())?;
     output::adapt_to_terminal(is_wide_output(&matches));
     Cli::from_arg_matches(&matches).map_err(|err| err.format(&mut command))
@@ -200,7 +207,10 @@ pub fn dispatch_command(command: TopCommand) -> anyhow::Result<ProcessExit> {
         TopCommand::Watch(args) => command::runs::watch::run_watch(&args),
         TopCommand::Cancel(args) => command::runs::watch::run_cancel(&args),
         TopCommand::Retry(args) => command::runs::retry::run(&args),
-        TopCommand::Logs(args) => command::runs::logs::run(&args),
+        TopCommand::Logs(args) => command::logs::run(&args),
+        TopCommand::Rollback(args) => command::rollouts::rollback::run(&args),
+        TopCommand::Approve(args) => command::rollouts::approve::run(&args),
+        TopCommand::Promote(args) => command::fleets::promote::run(&args),
         TopCommand::Image(args) => command::images::image::run(&args),
         TopCommand::Pipeline(args) => command::runs::pipeline::run(&args),
         TopCommand::Compare(args) => command::images::compare::run(&args),

@@ -59,21 +59,20 @@ const EXTRA_ARGUMENTS: [(&str, &[&str]); 3] = [
 
 /// The start of each example that fails on this farm, and a part of its message.
 const EXPECTED_FAILURES: &[(&str, &str)] = &[
-    ("fleet logs", "NO_DAEMON"),
+    ("logs web-prod", "NO_DAEMON"),
     ("fleet exec", "NO_DAEMON"),
     ("fleet top", "NO_DAEMON"),
     ("fleet run", "`migrate`"),
     ("fleet cancel", "`cmd-42`"),
     ("fleet adopt", "farm.yaml"),
     ("fleet disown", "worker.toml"),
-    ("rollout approve", "WRONG_STATE"),
+    ("approve", "WRONG_STATE"),
     ("rollout skip-hook", "WRONG_STATE"),
     ("rollout abort", "no active rollout"),
     ("rollout terraform", "no-terraform"),
     ("image lint", "waagent"),
     ("image scan", "NO_DOCUMENT"),
     ("image rescan", "WRONG_STATE"),
-    ("run cancel", "ended"),
     ("cancel", "ended"),
     ("run permit", "WRONG_STATE"),
     ("bake revoke", "NOT_FOUND"),

@@ -2,3 +2,4 @@
 
 pub(super) mod evidence;
 pub mod fleet;
+pub mod promote;

@@ -21,7 +21,10 @@ use self::git::LocalCommit;
 use self::waiting::{OutstandingApproval, PendingAction};
 use super::block_on;
 use super::fleets::fleet::{NO_RESTORED_FLEETS, fetch_fleet, may_lack_fleets};
-use super::runs::run::{fetch_run, run_note};
+use super::rollouts::rollout::show_rollout;
+use super::runs::run::{fetch_run, is_commit_id, run_note, show_run};
+use super::runs::watch::run_id;
+use super::subject::{CommandSubject, fetch_fleet_list, find_run_of_version};
 use crate::browser::{path_with_query, show_page};
 use crate::client::FarmClient;
 use crate::context::ConnectArgs;
@@ -37,11 +40,15 @@ const RUNS_MAX: u32 = 10;
 /// A missing commit with so many digits is reported as that, even without a farm to ask for a fleet.
 const HASH_MIN: usize = 7;
 
+/// Why [`find_repository_fleets`] has found none.
+pub const NO_REPOSITORY_FLEET: &str = "no fleet runs a commit of this repository";
+
 /// Show where this commit is deployed, or how a fleet is doing
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Outside a Git repository, this command shows all fleets.")]
 pub struct Args {
-    /// Commit, branch or tag of the local repository, or else a fleet [default: HEAD]
+    /// Commit, branch or tag of the local repository, or else a fleet, run, version or rollout
+    /// [default: HEAD]
     #[arg(value_name = "COMMIT|FLEET")]
     commit: Option<String>,
     /// Open the board in a browser, the search results for COMMIT, or the page of FLEET
@@ -73,7 +80,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     let directory = Path::new(".");
     let commit = git::read_commit(directory, args.commit.as_deref());
     if let (Some(revision), None) = (&args.commit, &commit) {
-        return show_named_fleet(args, revision);
+        return show_subject(args, revision);
     }
     if args.web {
         let path = match commit.filter(|_| args.commit.is_some()) {
@@ -89,12 +96,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             Some(commit) => list_commit_runs(&client, &team, &commit.id).await?,
             None => Vec::new(),
         };
-        let listed = client
-            .call(|member| {
-                let request = v1::ListFleetsRequest { team: team.clone() };
-                async move { member.fleets().list_fleets(request).await }
-            })
-            .await?;
+        let listed = fetch_fleet_list(&client, &args.connect).await?;
         let fleets = &listed.fleets;
         if let Some(both) = fleets
             .iter()
@@ -127,6 +129,47 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
         args.output.one(name, &report, || render_report(&report))?;
         Ok(ProcessExit::Ok)
     })
+}
+
+/// The fleets that `oast status` shows in this directory.
+pub async fn find_repository_fleets(
+    client: &FarmClient,
+    connect: &ConnectArgs,
+) -> Result<Vec<v1::Fleet>, tonic::Status> {
+    let (directory, team) = (Path::new("."), connect.explicit_team().unwrap_or_default());
+    let mut fleets = fetch_fleet_list(client, connect).await?.fleets;
+    if let Some(commit) = git::read_commit(directory, None) {
+        let runs = list_commit_runs(client, &team, &commit.id).await?;
+        let versions = deployments::fetch_versions(client, &fleets).await?;
+        let related = deployments::related_to(&fleets, &versions, &runs, |other| {
+            git::measure_distance(directory, &commit.id, other)
+        });
+        fleets.retain(|fleet| related.iter().any(|it| it.fleet == fleet.name));
+    }
+    Ok(fleets)
+}
+
+/// Shows what an argument names that is no commit of the local repository.
+fn show_subject(args: &Args, text: &str) -> anyhow::Result<ProcessExit> {
+    let (connect, output) = (&args.connect, args.output);
+    let show_found_run = async |id: &str| match args.web {
+        true => show_page(connect, output, &format!("/runs/{id}")),
+        false => show_run(connect, output, Some(id)).await,
+    };
+    match CommandSubject::read(text) {
+        CommandSubject::Fleet(name) => show_named_fleet(args, &name),
+        CommandSubject::Run(text) => match run_id(&text) {
+            Ok(id) if !is_commit_id(&text) => block_on(show_found_run(&id)),
+            _ => show_named_fleet(args, &text),
+        },
+        CommandSubject::Version(name) => block_on(async {
+            show_found_run(&find_run_of_version(&connect.client()?, &name).await?).await
+        }),
+        CommandSubject::Rollout(id) if args.web => {
+            show_page(connect, output, &format!("/rollouts/{id}"))
+        }
+        CommandSubject::Rollout(id) => block_on(show_rollout(connect, output, &id)),
+    }
 }
 
 /// Shows the fleet with a name that is no commit's.

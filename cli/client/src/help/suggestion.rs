@@ -18,7 +18,7 @@ const GUESSES: [(&[&str], &[&str]); 9] = [
         &["oast run show", "oast fleet show", "oast image show"],
     ),
     (&["open", "browse", "ui", "web"], &["oast status --web"]),
-    (&["undo", "rollout undo"], &["oast rollout rollback"]),
+    (&["undo", "rollout undo"], &["oast rollback"]),
     (
         &["reject", "rollout reject", "rollout cancel"],
         &["oast rollout abort"],
@@ -116,9 +116,8 @@ mod tests {
     #[test]
     fn commands_of_other_tools_and_misplaced_verbs_lead_to_the_right_command() {
         for (line, expected) in [
-            ("rollback web-prod", "oast rollout rollback"),
-            ("fleet rollback web-prod", "oast rollout rollback"),
-            ("approve", "oast rollout approve"),
+            ("fleet rollback web-prod", "oast rollback"),
+            ("fleet approve", "oast approve"),
             ("build", "oast run"),
             ("run view r-1", "oast run show"),
             ("rollout view", "oast rollout status"),

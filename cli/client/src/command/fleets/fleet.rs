@@ -6,8 +6,8 @@ mod delivery;
 mod events;
 mod exec;
 mod last_rollback;
-mod logs;
-mod promote;
+pub(crate) mod logs;
+pub(super) mod promote;
 mod restart;
 mod scaling;
 mod top;
@@ -65,6 +65,7 @@ pub enum FleetCommand {
         web: bool,
     },
     /// Print or follow the logs of the instances
+    #[command(hide = true)]
     Logs(logs::FleetLogsArgs),
     /// Run a command or a shell in an instance, and return its exit code
     Exec(exec::ExecArgs),
@@ -83,6 +84,7 @@ pub enum FleetCommand {
     /// Stop a hook, job or manual command by deleting its instance
     Cancel(commands::CancelCommandArgs),
     /// Deploy one fleet's stable version to another, after showing a plan
+    #[command(hide = true)]
     Promote(promote::PromoteFleetArgs),
     /// Let a fleet manage an existing Azure scale set, after showing a plan
     Adopt(adopt::AdoptArgs),
@@ -101,7 +103,9 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             FleetCommand::Run(args) => commands::run_fleet_command(connect, output, args).await,
             FleetCommand::Commands(args) => commands::list_commands(connect, output, args).await,
             FleetCommand::Cancel(args) => commands::confirm_and_cancel(connect, output, args).await,
-            FleetCommand::Promote(args) => promote::promote_fleet(connect, output, args).await,
+            FleetCommand::Promote(args) => {
+                promote::promote_fleet(connect, output, (&args.from, &args.to), &args.options).await
+            }
             FleetCommand::Logs(args) => logs::print_fleet_logs(connect, output, args).await,
             FleetCommand::Exec(args) => exec::exec_on_instance(connect, args).await,
             FleetCommand::Top(args) => top::show_fleet_usage(connect, output, args).await,

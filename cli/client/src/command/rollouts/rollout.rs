@@ -10,6 +10,7 @@ pub(crate) mod unfinished_restart;
 
 use std::fmt::Write as _;
 use std::io::IsTerminal;
+use std::time::Duration;
 
 use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
@@ -38,7 +39,7 @@ use crate::output::{
 /// Rollouts per page.
 const PAGE: u32 = 50;
 
-/// Plan, start, follow, approve and roll back rollouts
+/// Plan, start, inspect and control rollouts
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -98,6 +99,7 @@ enum RolloutCommand {
         web: bool,
     },
     /// Follow a rollout until it ends
+    #[command(hide = true)]
     Watch {
         /// A fleet (its newest rollout) or a rollout such as ro-42
         #[arg(value_name = "FLEET|ROLLOUT")]
@@ -122,8 +124,10 @@ enum RolloutCommand {
         yes: bool,
     },
     /// Roll a fleet back to its previous version, or to its stable one during a rollout
+    #[command(hide = true)]
     Rollback(rollback::RollbackArgs),
     /// Approve a rollout
+    #[command(hide = true)]
     Approve(control::ControlArgs),
     /// Preview a rollout, batch by batch, without changing anything
     Plan(control::PlanArgs),
@@ -211,27 +215,14 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
             RolloutCommand::Status {
                 of, wait: false, ..
             } => show_rollout(connect, output, of).await,
-            RolloutCommand::Watch { of, timeout }
-                if output.is_text() && std::io::stdout().is_terminal() =>
-            {
+            RolloutCommand::Status { of, timeout, .. } => {
                 let client = connect.client()?;
                 let id = resolve_rollout_id(&client, of, false).await?;
-                let fleet = fetch_rollout(&client, &id).await?.fleet;
-                let limit = timeout.map(TimeSpan::duration);
-                let final_rollout = grid::follow_rollout(&client, &id, &fleet, limit).await?;
-                if final_rollout.as_ref().is_some_and(evidence::has_failure) {
-                    let evidence_items = evidence::of_rollouts(&client, &[id]).await;
-                    ProgressPrinter::new().evidence(evidence_items);
-                }
-                Ok(grid::rollout_exit_code(final_rollout.as_ref()))
-            }
-            RolloutCommand::Status { of, timeout, .. } | RolloutCommand::Watch { of, timeout } => {
-                let client = connect.client()?;
-                let id = resolve_rollout_id(&client, of, false).await?;
-                if output.is_text() && matches!(args.command, RolloutCommand::Watch { .. }) {
-                    grid::print_track(&client, &id).await;
-                }
                 follow_rollout(&client, &id, output, timeout.map(TimeSpan::duration)).await
+            }
+            RolloutCommand::Watch { of, timeout } => {
+                let limit = timeout.map(TimeSpan::duration);
+                watch_rollout(&connect.client()?, of, output, limit).await
             }
             RolloutCommand::Diff { of, packages, web } => {
                 let client = connect.client()?;
@@ -272,9 +263,34 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 let id = resolve_rollout_id(&client, of, true).await?;
                 abort_rollout(connect, output, &id, reason, *yes, *force).await
             }
-            RolloutCommand::Rollback(args) => rollback::roll_back(connect, output, args).await,
+            RolloutCommand::Rollback(args) => {
+                rollback::roll_back(connect, output, &args.fleet, &args.options).await
+            }
         }
     })
+}
+
+/// Follows a rollout, or a fleet's newest one. A terminal shows each instance.
+pub async fn watch_rollout(
+    client: &FarmClient,
+    of: &str,
+    output: OutputArgs,
+    limit: Option<Duration>,
+) -> anyhow::Result<ProcessExit> {
+    let id = resolve_rollout_id(client, of, false).await?;
+    if output.is_text() && std::io::stdout().is_terminal() {
+        let fleet = fetch_rollout(client, &id).await?.fleet;
+        let final_rollout = grid::follow_rollout(client, &id, &fleet, limit).await?;
+        if final_rollout.as_ref().is_some_and(evidence::has_failure) {
+            let evidence_items = evidence::of_rollouts(client, &[id]).await;
+            ProgressPrinter::new().evidence(evidence_items);
+        }
+        return Ok(grid::rollout_exit_code(final_rollout.as_ref()));
+    }
+    if output.is_text() {
+        grid::print_track(client, &id).await;
+    }
+    follow_rollout(client, &id, output, limit).await
 }
 
 /// The page that compares a rollout's old and new release.

@@ -1,4 +1,4 @@
-//! `oast logs`: prints a run's log.
+//! Prints a run's log.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
@@ -11,9 +11,7 @@ use oast_proto::v1;
 use super::follow::{FollowEnd, FollowEvent, StreamFollower};
 use super::progress::{sanitized_log_text, task_label};
 use super::run;
-use super::watch::reject_fleet_name;
 use crate::client::FarmClient;
-use crate::command::block_on;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
@@ -24,41 +22,42 @@ use crate::output::{OutputArgs, OutputFormat, print_note};
 pub struct Args {
     /// Run ID, commit or URL [default: the newest run]
     #[arg(value_name = "RUN")]
-    id: Option<String>,
-    /// Stream the log until the run ends
+    pub(super) id: Option<String>,
+    #[command(flatten)]
+    pub(super) options: RunLogOptions,
+}
+
+/// The options of a run's log.
+#[derive(Debug, clap::Args)]
+pub struct RunLogOptions {
+    /// Print new lines until the run ends, or until Ctrl-C
     #[arg(short, long)]
-    follow: bool,
+    pub follow: bool,
     /// Only this bake step: a title, part of a title, or number from `oast run show`
     #[arg(long, value_name = "STEP")]
-    step: Option<String>,
+    pub step: Option<String>,
     /// Print only this many lines from the end
-    #[arg(long, value_name = "N")]
-    tail: Option<usize>,
+    #[arg(short = 'n', long, value_name = "N")]
+    pub tail: Option<usize>,
     /// Show a timestamp on each line
     #[arg(long)]
     timestamps: bool,
-    #[command(flatten)]
-    connect: ConnectArgs,
-    #[command(flatten)]
+}
+
+/// Prints the log of the named run, or else of the newest.
+pub async fn print_log(
+    connect: &ConnectArgs,
     output: OutputArgs,
-}
-
-/// Prints the log.
-pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
-    block_on(print_log(args))
-}
-
-/// Prints the log, in a runtime that already exists.
-pub async fn print_log(args: &Args) -> anyhow::Result<ProcessExit> {
-    if args.output.format == OutputFormat::Name {
+    argument: Option<&str>,
+    args: &RunLogOptions,
+) -> anyhow::Result<ProcessExit> {
+    if output.format == OutputFormat::Name {
         return Err(CliError::usage("logs cannot be printed with -o name")
             .hint("use -o text or -o jsonl")
             .into());
     }
-    let client = args.connect.client()?;
-    let argument = args.id.as_deref().map(run::resolve_revision);
-    reject_fleet_name(argument.as_deref(), "oast fleet logs")?;
-    let id = run::find_run(&client, &args.connect, argument.as_deref()).await?;
+    let client = connect.client()?;
+    let id = run::find_run(&client, connect, argument).await?;
     let run = run::fetch_run(&client, &id).await?;
     let step = args.step.as_deref();
     let step = step
@@ -66,6 +65,7 @@ pub async fn print_log(args: &Args) -> anyhow::Result<ProcessExit> {
         .transpose()?;
     let mut printer = LogPrinter {
         args,
+        output,
         step: step.and_then(|step| i32::try_from(step).ok()),
         tasks: BTreeMap::new(),
         bakes: BTreeSet::new(),
@@ -149,7 +149,8 @@ async fn last_lines(
 }
 
 struct LogPrinter<'a> {
-    args: &'a Args,
+    args: &'a RunLogOptions,
+    output: OutputArgs,
     /// Number of the only step that is wanted.
     step: Option<i32>,
     /// Names of tasks by id.
@@ -187,7 +188,7 @@ impl LogPrinter<'_> {
                 continue;
             }
             self.any = true;
-            if self.args.output.is_text() {
+            if self.output.is_text() {
                 writeln!(out, "{}", self.text(line))?;
             } else {
                 writeln!(

@@ -110,8 +110,10 @@ enum RunCommand {
         web: bool,
     },
     /// Print the log of a run
+    #[command(hide = true)]
     Logs(logs::Args),
     /// Follow a run until it ends
+    #[command(hide = true)]
     Watch {
         /// Run ID, commit or URL [default: the newest run]
         #[arg(value_name = "RUN")]
@@ -124,8 +126,10 @@ enum RunCommand {
         timeout: Option<TimeSpan>,
     },
     /// Retry a finished run, reusing its completed steps
+    #[command(hide = true)]
     Retry(retry::Args),
     /// Cancel a run
+    #[command(hide = true)]
     Cancel {
         /// Run ID, such as r-42
         #[arg(value_name = "RUN")]
@@ -224,7 +228,9 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 let run = fetch_run(&client, &id).await?;
                 show_page(connect, output, &format!("/runs/{}", run.id))
             }
-            Some(RunCommand::Logs(args)) => logs::print_log(args).await,
+            Some(RunCommand::Logs(args)) => {
+                logs::print_log(connect, output, args.id.as_deref(), &args.options).await
+            }
             Some(RunCommand::Retry(args)) => retry::retry_run(args).await,
             Some(RunCommand::Watch {
                 id,

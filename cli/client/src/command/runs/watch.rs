@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::bail;
 use oast_daemon::exit::ProcessExit;
-use oast_model::names::FleetName;
 use oast_model::units::TimeSpan;
 use oast_proto::v1;
 
@@ -16,6 +15,7 @@ use crate::client::FarmClient;
 use crate::command::block_on;
 use crate::command::farm::changes;
 use crate::command::rollouts::rollout;
+use crate::command::subject::{CommandSubject, find_run_of_version};
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
@@ -24,8 +24,8 @@ use crate::output::{OutputArgs, print_note, strip_control_sequences};
 /// Follow a run or a rollout until it ends
 #[derive(Debug, clap::Args)]
 pub struct WatchArgs {
-    /// A run (r-42), rollout (ro-42), commit or URL [default: the newest run]
-    #[arg(conflicts_with = "all")]
+    /// A run, commit, version, rollout, or fleet for its newest rollout [default: the newest run]
+    #[arg(value_name = "RUN|FLEET", conflicts_with = "all")]
     id: Option<String>,
     /// Follow all changes to runs, rollouts and fleets until Ctrl-C
     #[arg(long)]
@@ -96,16 +96,23 @@ pub fn run_watch(args: &WatchArgs) -> anyhow::Result<ProcessExit> {
             let limit = args.timeout.map(TimeSpan::duration);
             return changes::follow_changes(&client, filter, args.after, args.output, limit).await;
         }
-        let argument = args.id.as_deref().map(run::resolve_revision);
-        reject_fleet_name(argument.as_deref(), "oast rollout watch")?;
-        let id = match argument.as_deref() {
-            Some(id) if !run::is_commit_id(id) => id.to_owned(),
-            commit => run::find_run(&client, &args.connect, commit).await?,
+        let (output, timeout) = (args.output, args.timeout.map(TimeSpan::duration));
+        let watch = async |run: Option<&str>| {
+            let id = run::find_run(&client, &args.connect, run).await?;
+            watch_run(&client, &id, output, timeout).await
         };
-        let timeout = args.timeout.map(TimeSpan::duration);
-        let exit = match WatchId::read(&id)? {
-            WatchId::Run(id) => watch_run(&client, &id, args.output, timeout).await?,
-            WatchId::Rollout(id) => follow_rollout(&client, &id, args.output, timeout).await?,
+        let exit = match args.id.as_deref().map(CommandSubject::read) {
+            None => watch(None).await?,
+            Some(CommandSubject::Run(text)) => watch(Some(&text)).await?,
+            Some(CommandSubject::Version(name)) => {
+                watch(Some(&find_run_of_version(&client, &name).await?)).await?
+            }
+            Some(CommandSubject::Rollout(id)) => {
+                follow_rollout(&client, &id, output, timeout).await?
+            }
+            Some(CommandSubject::Fleet(name)) => {
+                rollout::watch_rollout(&client, &name, output, timeout).await?
+            }
         };
         Ok(if exit == ProcessExit::Failed && !args.exit_status {
             ProcessExit::Ok
@@ -177,20 +184,6 @@ pub fn run_id(text: &str) -> anyhow::Result<String> {
         .hint("run `oast run list` to see the runs")
         .into()),
     }
-}
-
-/// Rejects an argument that can only be a fleet's name, and suggests `fleet_command` for it.
-pub fn reject_fleet_name(argument: Option<&str>, fleet_command: &str) -> anyhow::Result<()> {
-    let name = argument.unwrap_or_default();
-    if name.parse::<FleetName>().is_err() || run::is_commit_id(name) || WatchId::read(name).is_ok()
-    {
-        return Ok(());
-    }
-    let error = CliError::usage(format!(
-        "`{name}` is neither an ID (such as r-42) nor a commit"
-    ));
-    let hint = format!("for a fleet, use `{fleet_command} {name}`");
-    Err(error.hint(hint).into())
 }
 
 /// Like [`follow_run`], for an existing run. For a finished run it prints the outcome, not the log.
@@ -381,14 +374,5 @@ mod tests {
             WatchId::Run("r-4".into())
         );
         assert!(WatchId::read("web").is_err());
-    }
-
-    #[test]
-    fn only_a_name_that_is_neither_an_id_nor_a_commit_is_taken_for_a_fleet() {
-        let is_rejected = |argument| reject_fleet_name(argument, "oast fleet logs").is_err();
-        assert!(is_rejected(Some("web-prod")));
-        for argument in [None, Some("r-4"), Some("ro-4"), Some("abcdef1")] {
-            assert!(!is_rejected(argument), "{argument:?}");
-        }
     }
 }

@@ -26,7 +26,7 @@ type VersionsByName = BTreeMap<String, v1::ImageVersion>;
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FleetDeployment {
-    fleet: String,
+    pub(super) fleet: String,
     status: String,
     /// Empty if the fleet has no version, or a restore leaves it unknown.
     version: String,

@@ -100,7 +100,7 @@ fn render_facts(fleet: &v1::Fleet, overview: &v1::FleetOverview) -> String {
     }
     live.retain(|part| !part.is_empty());
     let previous = release_name(&fleet.previous_good, fleet.previous_revision);
-    let roll_back = format!("oast rollout rollback {} (to {previous})", fleet.name);
+    let roll_back = format!("oast rollback {} (to {previous})", fleet.name);
     let instances = match fleet.observed {
         true => format!("{} of {} in service", fleet.serving, fleet.total),
         false => String::new(),
@@ -122,7 +122,7 @@ fn render_facts(fleet: &v1::Fleet, overview: &v1::FleetOverview) -> String {
                 roll_back
             },
         ),
-        ("Logs", format!("oast fleet logs {}", fleet.name)),
+        ("Logs", format!("oast logs {}", fleet.name)),
     ])
 }
 

@@ -1,4 +1,4 @@
-//! `oast fleet logs`: prints and follows the logs of a fleet's instances.
+//! Prints and follows the logs of a fleet's instances.
 
 use std::io::Write as _;
 
@@ -21,13 +21,20 @@ const TAIL: u32 = 100;
 #[derive(Debug, clap::Args)]
 pub struct FleetLogsArgs {
     /// Fleet name
-    fleet: String,
+    pub fleet: String,
     /// Print new lines until Ctrl-C, including those of new instances
     #[arg(short, long)]
-    follow: bool,
+    pub follow: bool,
     /// Number of past lines, at most 10000 [default: 100, or 10000 with --since]
     #[arg(short = 'n', long, value_name = "N")]
-    tail: Option<u32>,
+    pub tail: Option<u32>,
+    #[command(flatten)]
+    pub filters: FleetLogFilters,
+}
+
+/// The options that only a fleet's log has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
+pub struct FleetLogFilters {
     /// Only this instance, such as a-0; may be repeated
     #[arg(long = "instance", value_name = "INSTANCE")]
     instances: Vec<String>,
@@ -71,14 +78,16 @@ pub async fn print_fleet_logs(
     let micros = |ms: Option<u64>| ms.unwrap_or(0).saturating_mul(1000);
     let request = v1::TailFleetLogsRequest {
         fleet: args.fleet.clone(),
-        instances: args.instances.clone(),
-        units: args.units.clone(),
-        release: args.release.clone().unwrap_or_default(),
-        since_us: micros(args.since),
-        until_us: micros(args.until),
-        tail: args.tail.or_else(|| args.since.is_none().then_some(TAIL)),
+        instances: args.filters.instances.clone(),
+        units: args.filters.units.clone(),
+        release: args.filters.release.clone().unwrap_or_default(),
+        since_us: micros(args.filters.since),
+        until_us: micros(args.filters.until),
+        tail: args
+            .tail
+            .or_else(|| args.filters.since.is_none().then_some(TAIL)),
         follow: args.follow,
-        search: args.search.clone().unwrap_or_default(),
+        search: args.filters.search.clone().unwrap_or_default(),
     };
     let mut follower = StreamFollower::new(&client);
     follower.fleet_logs(request.clone());
@@ -115,7 +124,7 @@ fn print_log_lines(
     let mut out = anstream::stdout().lock();
     for line in log_lines.lines {
         let text = match output.is_text() {
-            true if args.no_prefix => log_text(&line, None),
+            true if args.filters.no_prefix => log_text(&line, None),
             true => {
                 let release = (output.format == OutputFormat::Wide).then_some(&line.release);
                 let origin = [Some(&line.instance), release, Some(&line.unit)];

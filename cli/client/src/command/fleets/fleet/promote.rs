@@ -1,4 +1,4 @@
-//! `oast fleet promote`: rolls the version that one fleet runs successfully out to another.
+//! Rolls the version that one fleet runs successfully out to another.
 
 use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
@@ -17,9 +17,16 @@ use crate::output::{DECLINED, OutputArgs, confirm_action};
 #[derive(Debug, clap::Args)]
 pub struct PromoteFleetArgs {
     /// Fleet whose stable version is deployed
-    from: String,
+    pub(super) from: String,
     /// Fleet to deploy it to
-    to: String,
+    pub(super) to: String,
+    #[command(flatten)]
+    pub(super) options: PromotionOptions,
+}
+
+/// The options of a promotion.
+#[derive(Debug, clap::Args)]
+pub struct PromotionOptions {
     #[command(flatten)]
     policy: OverrideArgs,
     /// Reason to record
@@ -37,11 +44,12 @@ pub struct PromoteFleetArgs {
 pub async fn promote_fleet(
     connect: &ConnectArgs,
     output: OutputArgs,
-    args: &PromoteFleetArgs,
+    (source, target): (&str, &str),
+    args: &PromotionOptions,
 ) -> anyhow::Result<ProcessExit> {
     let client = connect.client()?;
-    let from = fetch_fleet(&client, &args.from).await?;
-    let to = fetch_fleet(&client, &args.to).await?;
+    let from = fetch_fleet(&client, source).await?;
+    let to = fetch_fleet(&client, target).await?;
     if !from.restore.is_empty() {
         let message = format!(
             "the farm was restored, and does not know what fleet `{}` runs",
@@ -61,14 +69,14 @@ pub async fn promote_fleet(
         output.one(&name, &json::Fleet::from(to), || text)?;
         return Ok(ProcessExit::Ok);
     }
-    let plan = show_plan_to_start(&client, &args.to, &version, &args.policy).await?;
+    let plan = show_plan_to_start(&client, target, &version, &args.policy).await?;
     let question = format!("Promote {version} from fleet {} to {}?", from.name, to.name);
     if !confirm_action(&question, args.yes)? {
         return Ok(DECLINED);
     }
     let request = v1::BeginRolloutRequest {
         request_id: random::request_id(),
-        fleet: args.to.clone(),
+        fleet: target.to_owned(),
         version,
         plan: plan.id,
         override_reason: args.policy.reason(),

@@ -78,10 +78,10 @@ pub struct StartArgs {
 pub struct ControlArgs {
     /// A fleet (its active rollout) or a rollout such as ro-42
     #[arg(value_name = "FLEET|ROLLOUT")]
-    of: String,
+    pub of: String,
     /// Reason to record
     #[arg(long, default_value = "")]
-    reason: String,
+    pub reason: String,
 }
 
 /// Arguments of `oast rollout retry`.

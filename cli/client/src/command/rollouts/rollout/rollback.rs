@@ -1,4 +1,4 @@
-//! `oast rollout rollback`: chooses the target of a rollback, confirms it and starts it.
+//! Chooses the target of a rollback, confirms it and starts it.
 
 use oast_daemon::exit::ProcessExit;
 use oast_daemon::random;
@@ -16,28 +16,36 @@ use crate::output::{
 #[derive(Debug, clap::Args)]
 pub struct RollbackArgs {
     /// Fleet name
-    fleet: String,
+    pub(super) fleet: String,
+    #[command(flatten)]
+    pub(super) options: RollbackOptions,
+}
+
+/// The options of a rollback.
+#[derive(Clone, Debug, clap::Args)]
+pub struct RollbackOptions {
     /// Target version, such as web:3 [default: the stable version, or the one before it]
     #[arg(long, value_name = "VERSION")]
-    to: Option<String>,
+    pub to: Option<String>,
     /// Reason to record
     #[arg(long, default_value = "")]
-    reason: String,
+    pub reason: String,
     /// Skip the confirmation
     #[arg(long)]
-    yes: bool,
+    pub yes: bool,
     /// Do not wait for completion
     #[arg(long)]
-    detach: bool,
+    pub detach: bool,
 }
 
 /// Rolls a fleet back.
 pub async fn roll_back(
     connect: &ConnectArgs,
     output: OutputArgs,
-    args: &RollbackArgs,
+    name: &str,
+    args: &RollbackOptions,
 ) -> anyhow::Result<ProcessExit> {
-    let (name, yes) = (args.fleet.as_str(), args.yes);
+    let yes = args.yes;
     let client = connect.client()?;
     let fleet = get_fleet(&client, name).await?;
     mistakes::check_version(&client, name, args.to.as_deref().unwrap_or_default()).await?;

@@ -1,0 +1,81 @@
+//! `oast approve`: finds the rollout that waits for an approval, and gives it.
+
+use oast_daemon::exit::ProcessExit;
+use oast_proto::v1;
+
+use super::rollout::control::{ControlArgs, send_control};
+use super::rollout::fetch_rollout;
+use crate::client::FarmClient;
+use crate::command::block_on;
+use crate::command::status::find_repository_fleets;
+use crate::command::subject::{CommandSubject, fetch_fleet_list, only_choice};
+use crate::context::ConnectArgs;
+use crate::output::{DECLINED, OutputArgs, confirm_action};
+
+/// Approve a rollout
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// A fleet or rollout; or the version, commit or run that it deploys [default: the one that
+    /// waits in this repository]
+    #[arg(value_name = "FLEET")]
+    subject: Option<String>,
+    /// Reason to record
+    #[arg(long, default_value = "")]
+    reason: String,
+    /// Skip the confirmation, which is asked for only without an argument
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+/// Runs `oast approve`.
+pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
+    block_on(async {
+        let Some(of) = choose_approval(&args.connect.client()?, args).await? else {
+            return Ok(DECLINED);
+        };
+        let reason = args.reason.clone();
+        let control = ControlArgs { of, reason };
+        send_control(&args.connect, args.output, "approve", &control).await
+    })
+}
+
+/// The fleet or rollout to approve, unless the user declines.
+async fn choose_approval(client: &FarmClient, args: &Args) -> anyhow::Result<Option<String>> {
+    let connect = &args.connect;
+    let command = |rollout: &v1::Rollout| format!("oast approve {}", rollout.fleet);
+    let Some(text) = &args.subject else {
+        let fleets = find_repository_fleets(client, connect).await?;
+        let waiting = fetch_waiting_rollouts(client, &fleets).await?;
+        let absence = "no rollout of this repository waits for an approval";
+        let rollout = only_choice(waiting, absence, command)?;
+        let (release, fleet) = (rollout.new_release(), &rollout.fleet);
+        let question = format!("Approve {release} on fleet {fleet}?");
+        return Ok(confirm_action(&question, args.yes)?.then_some(rollout.id));
+    };
+    let version = match CommandSubject::read_fleet_first(client, text).await? {
+        CommandSubject::Fleet(name) | CommandSubject::Rollout(name) => return Ok(Some(name)),
+        subject => subject.find_version(client, connect).await?,
+    };
+    let fleets = fetch_fleet_list(client, connect).await?.fleets;
+    let mut waiting = fetch_waiting_rollouts(client, &fleets).await?;
+    waiting.retain(|rollout| rollout.to == version);
+    let absence = format!("no rollout of {version} waits for an approval");
+    Ok(Some(only_choice(waiting, &absence, command)?.id))
+}
+
+async fn fetch_waiting_rollouts(
+    client: &FarmClient,
+    fleets: &[v1::Fleet],
+) -> Result<Vec<v1::Rollout>, tonic::Status> {
+    let mut rollouts = Vec::new();
+    for fleet in fleets {
+        if fleet.waiting.iter().any(|it| it.kind == "approval") {
+            rollouts.push(fetch_rollout(client, &fleet.active_rollout).await?);
+        }
+    }
+    Ok(rollouts)
+}
