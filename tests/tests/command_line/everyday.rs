@@ -13,7 +13,6 @@ const NEXT: &str = "web-next";
 /// The port of its listener, above the farm's first.
 const NEXT_PORT: u16 = 12;
 const POLICY: &str = "  rollout:
-    after: { fleet: web-prod }
     gates: [{ approval: { when: before, allowRequester: true } }]
 ";
 
@@ -36,10 +35,10 @@ async fn release_and_return(farm: &Farm, cli: &Cli) -> Result<()> {
     cli.good(&["watch", FLEET, "--exit-status"])?;
     let address = farm.ports().at(NEXT_PORT).to_string();
     let next = small::fleet(TEAM, NEXT, IMAGE, &address, 1);
-    farm.apply(&(next.replace("channel: stable", "channel: next") + POLICY))
-        .await?;
+    let next = next.replace("channel: stable", "channel: next") + POLICY;
+    farm.apply(&next).await?;
 
-    cli.good(&["promote", "web:2", "--yes", "--detach"])?;
+    cli.good(&["promote", "web:2", NEXT, "--yes", "--detach"])?;
     until("the rollout waits for its approval", START, async || {
         let waiting = farm.fleet(NEXT).await?.waiting;
         let note = format!("{waiting:?}");
@@ -53,6 +52,9 @@ async fn release_and_return(farm: &Farm, cli: &Cli) -> Result<()> {
     cli.good(&["approve", "--yes"])?;
     cli.good(&["watch", NEXT, "--exit-status"])?;
     ensure!(farm.fleet(NEXT).await?.good == "web:2");
+    // The policy now gives the fleets an order.
+    farm.apply(&(next + "    after: { fleet: web-prod }\n"))
+        .await?;
     let again = cli.good(&["promote", "--yes"])?;
     ensure!(
         again.contains("web-next is already running web:2"),

@@ -21,6 +21,7 @@ use self::git::LocalCommit;
 use self::waiting::{OutstandingApproval, PendingAction};
 use super::block_on;
 use super::fleets::fleet::{NO_RESTORED_FLEETS, fetch_fleet, may_lack_fleets};
+use super::images::image::fetch_version_summary;
 use super::rollouts::rollout::show_rollout;
 use super::runs::run::{fetch_run, is_commit_id, run_note, show_run};
 use super::runs::watch::run_id;
@@ -147,6 +148,16 @@ pub async fn find_repository_fleets(
         fleets.retain(|fleet| related.iter().any(|it| it.fleet == fleet.name));
     }
     Ok(fleets)
+}
+
+/// Whether a version was built from a commit of this directory's repository. Outside one, all were.
+pub async fn is_from_repository(client: &FarmClient, version: &str) -> Result<bool, tonic::Status> {
+    let directory = Path::new(".");
+    let Some(own) = git::read_commit(directory, None) else {
+        return Ok(true);
+    };
+    let commit = fetch_version_summary(client, version).await?.commit;
+    Ok(git::measure_distance(directory, &own.id, &commit).is_some())
 }
 
 /// Shows what an argument names that is no commit of the local repository.

@@ -128,6 +128,6 @@ mod tests {
         };
         assert!(help("status").starts_with("Outside a Git repository"));
         assert!(help("run").contains("\n  oast run\n") && help("run").contains("oast run list"));
-        assert!(!help("run").contains("oast run permit"));
+        assert_eq!(help("fleet").matches("\n  oast ").count(), INHERITED_MAX);
     }
 }

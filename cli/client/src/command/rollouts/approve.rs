@@ -7,7 +7,7 @@ use super::rollout::control::{ControlArgs, send_control};
 use super::rollout::fetch_rollout;
 use crate::client::FarmClient;
 use crate::command::block_on;
-use crate::command::status::find_repository_fleets;
+use crate::command::status::is_from_repository;
 use crate::command::subject::{CommandSubject, fetch_fleet_list, only_choice};
 use crate::context::ConnectArgs;
 use crate::output::{DECLINED, OutputArgs, confirm_action};
@@ -48,8 +48,12 @@ async fn choose_approval(client: &FarmClient, args: &Args) -> anyhow::Result<Opt
     let connect = &args.connect;
     let command = |rollout: &v1::Rollout| format!("oast approve {}", rollout.fleet);
     let Some(text) = &args.subject else {
-        let fleets = find_repository_fleets(client, connect).await?;
-        let waiting = fetch_waiting_rollouts(client, &fleets).await?;
+        let mut waiting = Vec::new();
+        for rollout in fetch_waiting_rollouts(client, connect).await? {
+            if is_from_repository(client, &rollout.to).await? {
+                waiting.push(rollout);
+            }
+        }
         let absence = "no rollout of this repository waits for an approval";
         let rollout = only_choice(waiting, absence, command)?;
         let (release, fleet) = (rollout.new_release(), &rollout.fleet);
@@ -60,8 +64,7 @@ async fn choose_approval(client: &FarmClient, args: &Args) -> anyhow::Result<Opt
         CommandSubject::Fleet(name) | CommandSubject::Rollout(name) => return Ok(Some(name)),
         subject => subject.find_version(client, connect).await?,
     };
-    let fleets = fetch_fleet_list(client, connect).await?.fleets;
-    let mut waiting = fetch_waiting_rollouts(client, &fleets).await?;
+    let mut waiting = fetch_waiting_rollouts(client, connect).await?;
     waiting.retain(|rollout| rollout.to == version);
     let absence = format!("no rollout of {version} waits for an approval");
     Ok(Some(only_choice(waiting, &absence, command)?.id))
@@ -69,10 +72,10 @@ async fn choose_approval(client: &FarmClient, args: &Args) -> anyhow::Result<Opt
 
 async fn fetch_waiting_rollouts(
     client: &FarmClient,
-    fleets: &[v1::Fleet],
+    connect: &ConnectArgs,
 ) -> Result<Vec<v1::Rollout>, tonic::Status> {
     let mut rollouts = Vec::new();
-    for fleet in fleets {
+    for fleet in fetch_fleet_list(client, connect).await?.fleets {
         if fleet.waiting.iter().any(|it| it.kind == "approval") {
             rollouts.push(fetch_rollout(client, &fleet.active_rollout).await?);
         }
