@@ -10,7 +10,7 @@ use oast_model::codec::Packed as _;
 use oast_model::fleet::{DeployImage, InstanceView, ObservedFleet, VersionRef};
 use oast_model::ids::{RolloutId, RunId};
 use oast_model::release::{ReleaseRef, ReleaseSettings, SettingsRevision};
-use oast_model::resource::FleetSpec;
+use oast_model::resource::{FleetSpec, UNIFORM_MAX};
 use oast_proto::worker::v1::ObserveFleet;
 use oast_worker::fleets::batch::{AssignedBatch, BatchExecutor};
 use oast_worker::fleets::guest::GuestClient;
@@ -188,15 +188,16 @@ impl Town<'_> {
     }
 }
 
-/// `OAST_INSTANCES=1000` makes it the size of Azure's largest sets.
+/// `OAST_INSTANCES=1000` makes it the size of the largest sets.
 #[tokio::test]
 async fn a_large_windows_set_is_rolled_without_a_refused_call() {
-    let instances = wanted("OAST_INSTANCES", 20);
-    for orchestration in ["flexible", "uniform"] {
+    for (orchestration, most) in [("flexible", u32::MAX), ("uniform", UNIFORM_MAX)] {
+        let instances = wanted("OAST_INSTANCES", 20).min(most.into());
         let stage = Stage::new();
         let farm = Farm::new(&stage).await;
         let town = Town::new(&farm).await;
-        let fleet = town.windows_fleet(instances, orchestration).await;
+        let mut fleet = town.windows_fleet(instances, orchestration).await;
+        fleet.health.interval = oast_model::units::TimeSpan::from_secs(HEALTH.as_secs());
         let status = json!({"contains": STATUS, "stdout": "shop:1+0\nweb active 0 0\n"});
         farm.bench.tell("guests", &status);
         let all: Vec<u64> = (0..instances).collect();
