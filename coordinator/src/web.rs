@@ -123,5 +123,5 @@ fn redirect_local(path: &str) -> Response {
     } else {
         "/"
     };
-    (StatusCode::SEE_OTHER, [(LOCATION, path.to_owned())]).into_response()
+    (StatusCode::SEE_OTHER, [(LOCATION, path.as_bytes())]).into_response()
 }

@@ -81,8 +81,8 @@ fn build_guest_binary(workspace: &Path, out: &Path) -> Result<PathBuf, String> {
     for input in INPUTS {
         println!("cargo:rerun-if-changed=../../{input}");
     }
-    // `out` is TARGET/PROFILE/build/PACKAGE/out. All profiles and the linter share TARGET/guest.
-    let directory = out.ancestors().nth(4).unwrap_or(out).join("guest");
+    // `out` is TARGET/PROFILE/build/PACKAGE/HASH/out. All profiles and clippy share TARGET/guest.
+    let directory = out.ancestors().nth(5).unwrap_or(out).join("guest");
     let target = cargo_env_var("TARGET");
     let mut cargo = Command::new(cargo_env_var("CARGO"));
     cargo.current_dir(workspace);

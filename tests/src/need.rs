@@ -14,10 +14,15 @@ pub fn oast(test: &str) -> Option<PathBuf> {
     have(found.is_some(), what, test).then_some(found).flatten()
 }
 
-/// `target/<profile>/deps/<test>` is beside `target/<profile>/oast`.
-fn beside() -> Option<PathBuf> {
+/// `target/<profile>`, which holds programs, and tests in `build/<package>/<hash>/out`.
+fn profile_folder() -> Option<PathBuf> {
     let own = std::env::current_exe().ok()?;
-    Some(own.parent()?.parent()?.join("oast"))
+    let build = own.ancestors().nth(4).filter(|it| it.ends_with("build"));
+    Some(build.unwrap_or(&own).parent()?.to_owned())
+}
+
+fn beside() -> Option<PathBuf> {
+    Some(profile_folder()?.join("oast"))
 }
 
 /// Where suites keep what is costly to rebuild: `oast-test-cache` in the target folder.
@@ -26,13 +31,8 @@ fn beside() -> Option<PathBuf> {
 /// When the test binary lies nowhere.
 #[must_use]
 pub fn cache() -> PathBuf {
-    let own = std::env::current_exe().expect("a running test has a file");
-    let target = own
-        .ancestors()
-        .filter(|path| !path.ends_with("deps"))
-        .nth(2)
-        .expect("target/<profile>/[deps/]<program>");
-    target.join("oast-test-cache")
+    let profile = profile_folder().expect("a running test has a file");
+    profile.with_file_name("oast-test-cache")
 }
 
 /// Whether a program can be started.

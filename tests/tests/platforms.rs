@@ -44,11 +44,17 @@ fn build_command(program: &Path) -> Command {
 
 #[test]
 fn the_client_type_checks_for_macos() -> Result<()> {
-    let Some(rust) = programs("OAST_MACOS_RUST", "the_client_type_checks_for_macos") else {
+    let Some(rust) = programs("OAST_CROSS_RUST", "the_client_type_checks_for_macos") else {
         return Ok(());
     };
     let mut cargo = build_command(&rust.join("cargo"));
-    cargo.args(["check", "--locked", "--package", "oast-client"]);
+    cargo.args([
+        "check",
+        "--locked",
+        "--ignore-rust-version",
+        "--package",
+        "oast-client",
+    ]);
     cargo.args(["--target", "aarch64-apple-darwin", "--target-dir"]);
     cargo.arg(target_folder()?.join("macos-check"));
     cargo.env("RUSTC", rust.join("rustc"));

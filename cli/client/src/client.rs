@@ -266,7 +266,7 @@ impl FarmClient {
         // Another call may already have switched members.
         let _ = self
             .next
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, turn);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, turn);
     }
 
     /// Retries a call until a member responds. Only for idempotent calls: reads, and writes with a

@@ -621,12 +621,10 @@ fn bearer_header(
     config: &CoordinatorConfig,
     token: &Secret<String>,
 ) -> Result<AsciiMetadataValue, RunError> {
-    let mut value: AsciiMetadataValue =
-        format!("Bearer {}", token.expose())
-            .parse()
-            .map_err(|_| RunError::PeerTokenText {
-                path: config.peer_token_file.clone(),
-            })?;
+    let mut value = AsciiMetadataValue::try_from(format!("Bearer {}", token.expose()).as_bytes())
+        .map_err(|_| RunError::PeerTokenText {
+        path: config.peer_token_file.clone(),
+    })?;
     value.set_sensitive(true);
     Ok(value)
 }

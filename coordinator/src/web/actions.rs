@@ -7,7 +7,7 @@ use axum::Extension;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_model::digest::Digest;
 use oast_model::fleet::VersionRef;
 use oast_proto::v1;
@@ -138,12 +138,12 @@ impl PageAction {
 }
 
 /// A button that opens a confirmation form. `seq` is the state that the visitor sees.
-pub(super) fn action_button(visitor: &PageVisitor, act: PageAction, on: &str, seq: u64) -> Markup {
+pub(super) fn action_button(visitor: &PageVisitor, act: PageAction, on: &str, seq: u64) -> Html {
     confirmation_form(visitor, act, on, seq, &html! { p { (act.meaning()) } }, "")
 }
 
 /// The button that retries a finished run.
-pub(super) async fn retry_button(visitor: &PageVisitor, run: &v1::Run) -> Markup {
+pub(super) async fn retry_button(visitor: &PageVisitor, run: &v1::Run) -> Html {
     if visitor.form.is_none() || !offers::is_retry_offered(visitor, &run.id).await {
         return html! {};
     }
@@ -153,7 +153,7 @@ pub(super) async fn retry_button(visitor: &PageVisitor, run: &v1::Run) -> Markup
 }
 
 /// The button that rolls the version of the fleet before this one out, as `oast fleet promote` does.
-pub(super) fn promote_version(visitor: &PageVisitor, fleet: &v1::Fleet) -> Markup {
+pub(super) fn promote_version(visitor: &PageVisitor, fleet: &v1::Fleet) -> Html {
     let view = visitor.api.farm.view();
     let target = view.fleets().get(fleet.name.as_str());
     match target.and_then(|target| view.next_promotion(target)) {
@@ -170,8 +170,8 @@ pub(super) fn promotion_button(
     fleet: &v1::Fleet,
     from: &str,
     version: &VersionRef,
-    changes: &Markup,
-) -> Markup {
+    changes: &Html,
+) -> Html {
     let view = visitor.api.farm.view();
     let target = view.fleets().get(fleet.name.as_str());
     let (act, to) = (PageAction::PromoteVersion, version.to_string());
@@ -189,7 +189,7 @@ pub(super) fn promotion_button(
 }
 
 /// The form that approves at once, for a page that shows the effect; `None` if it would be refused.
-pub(super) fn approve_form(visitor: &PageVisitor, rollout: &v1::Rollout) -> Option<Markup> {
+pub(super) fn approve_form(visitor: &PageVisitor, rollout: &v1::Rollout) -> Option<Html> {
     let (act, id) = (PageAction::Approve, &rollout.id);
     let comment = html! {
         input name="reason" maxlength="200" autocomplete="off" aria-label="Comment" placeholder="Comment";
@@ -199,7 +199,7 @@ pub(super) fn approve_form(visitor: &PageVisitor, rollout: &v1::Rollout) -> Opti
 }
 
 /// The button that aborts a rollout instead of approving it.
-pub(super) fn reject_button(visitor: &PageVisitor, rollout: &v1::Rollout, effect: &str) -> Markup {
+pub(super) fn reject_button(visitor: &PageVisitor, rollout: &v1::Rollout, effect: &str) -> Html {
     let (act, id) = (PageAction::AbortRollout, &rollout.id);
     if !offers::is_offered(visitor, act, id, "") {
         return html! {};
@@ -219,9 +219,9 @@ fn confirmation_form(
     act: PageAction,
     on: &str,
     seq: u64,
-    question: &Markup,
+    question: &Html,
     to: &str,
-) -> Markup {
+) -> Html {
     if visitor.form.is_none() || !offers::is_offered(visitor, act, on, to) {
         return html! {};
     }
@@ -232,9 +232,9 @@ fn confirmation_dialog(
     visitor: &PageVisitor,
     act: PageAction,
     (on, seq): (&str, u64),
-    question: &Markup,
+    question: &Html,
     to: &str,
-) -> Markup {
+) -> Html {
     let fields = html! { (question) @if act.has_reason() { (reason_field()) } };
     let submit = match to {
         "" => format!("{} {on}", act.label()),
@@ -244,7 +244,7 @@ fn confirmation_dialog(
     dialog_button(&format!("act-{}-{on}", act.name()), act.label(), form)
 }
 
-fn reason_field() -> Markup {
+fn reason_field() -> Html {
     html! { label { span { "Reason" } input name="reason" maxlength="200" autocomplete="off"; } }
 }
 
@@ -253,9 +253,9 @@ pub(super) fn action_form(
     visitor: &PageVisitor,
     act: PageAction,
     (on, seq): (&str, u64),
-    fields: &Markup,
+    fields: &Html,
     submit: &str,
-) -> Markup {
+) -> Html {
     html! {
         form action={ "/act/" (act.name()) } method="post" {
             (fields)
@@ -269,7 +269,7 @@ pub(super) fn action_form(
 
 /// A button that opens a form in the middle of the screen. A popover needs no script to open, and
 /// closes on Escape or a click elsewhere.
-pub(super) fn dialog_button(id: &str, label: &str, form: Markup) -> Markup {
+pub(super) fn dialog_button(id: &str, label: &str, form: Html) -> Html {
     html! {
         button type="button" popovertarget=(id) { (label) " …" }
         dialog.act id=(id) popover aria-label=(label) {

@@ -1,6 +1,6 @@
 //! Commits as parts of pages.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::v1;
 
 use super::words;
@@ -15,7 +15,7 @@ pub(super) fn commit_title(commit: &v1::Commit) -> String {
 }
 
 /// The branch unless it is the default one, the short ID and the author.
-pub(super) fn commit_byline(commit: &v1::Commit) -> Markup {
+pub(super) fn commit_byline(commit: &v1::Commit) -> Html {
     html! {
         (words::source_label(&commit.id, &commit.branch, commit.dirty))
         @if !commit.author.is_empty() { " by " span title=(commit.author) { (commit.author_name()) } }
@@ -23,7 +23,7 @@ pub(super) fn commit_byline(commit: &v1::Commit) -> Markup {
 }
 
 /// Both sides of a range.
-pub(super) fn commit_range_list(range: &v1::CommitRange) -> Markup {
+pub(super) fn commit_range_list(range: &v1::CommitRange) -> Html {
     html! {
         @if range.is_empty() { p.quiet { "Both were built from the same commit." } }
         (commit_list(&range.added, range.added_count, usize::MAX))
@@ -36,7 +36,7 @@ pub(super) fn commit_range_list(range: &v1::CommitRange) -> Markup {
 }
 
 /// At most `limit` commits of a side that has `count`.
-pub(super) fn commit_list(commits: &[v1::Commit], count: u32, limit: usize) -> Markup {
+pub(super) fn commit_list(commits: &[v1::Commit], count: u32, limit: usize) -> Html {
     let visible_commits = &commits[..commits.len().min(limit)];
     let more = (count as usize).saturating_sub(visible_commits.len());
     html! {

@@ -3,7 +3,7 @@
 //! A page that holds a bounded number of items is drawn and refreshed as quickly on a large farm as
 //! on a small one. Runs and rollouts are paged by the API instead.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::words;
@@ -91,7 +91,7 @@ impl ListQuery {
 
 impl<T> ListPage<'_, T> {
     /// The filter and the links to other pages. A list that fits on one page needs neither.
-    pub(super) fn controls(&self, placeholder: &str) -> Markup {
+    pub(super) fn controls(&self, placeholder: &str) -> Html {
         if self.total <= self.page_size && !self.query.has_filter() {
             return html! {};
         }
@@ -111,11 +111,11 @@ impl<T> ListPage<'_, T> {
     }
 
     /// Repeats the links below a list that has several pages.
-    pub(super) fn footer(&self) -> Markup {
+    pub(super) fn footer(&self) -> Html {
         html! { @if self.matching > self.page_size { (self.position()) } }
     }
 
-    fn position(&self) -> Markup {
+    fn position(&self) -> Html {
         let skipped = (self.number - 1) * self.page_size;
         let last = skipped + self.items.len();
         html! {

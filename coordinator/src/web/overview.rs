@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::v1;
 use oast_proto::v1::fleets_server::Fleets;
 use oast_proto::v1::runs_server::Runs;
@@ -89,7 +89,7 @@ async fn building_runs(
     Ok((open, !response.next_page_token.is_empty()))
 }
 
-fn builds_section(open: &[v1::Run], has_more: bool) -> Markup {
+fn builds_section(open: &[v1::Run], has_more: bool) -> Html {
     html! {
         h2 { "Builds" @if !open.is_empty() { " " span.count { (open.len()) @if has_more { "+" } } } }
         @if open.is_empty() {
@@ -101,7 +101,7 @@ fn builds_section(open: &[v1::Run], has_more: bool) -> Markup {
     }
 }
 
-fn open_run(run: &v1::Run) -> Markup {
+fn open_run(run: &v1::Run) -> Html {
     html! {
         (run_list::run_status_label(run))
         div.what {

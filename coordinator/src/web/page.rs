@@ -3,8 +3,8 @@
 use axum::http::header::{CACHE_CONTROL, VARY};
 use axum::http::uri::PathAndQuery;
 use axum::http::{StatusCode, Uri};
-use axum::response::{Html, IntoResponse, Response};
-use maud::{DOCTYPE, Markup, html};
+use axum::response::{self, IntoResponse, Response};
+use maud::{DOCTYPE, Html, html};
 use oast_replication::consensus::replica::ReplicaStatus;
 use tonic::{Code, Status};
 
@@ -85,7 +85,7 @@ impl PageContent {
     }
 
     /// Adds a part that is updated live.
-    pub(super) fn with(mut self, id: &'static str, body: Markup) -> PageContent {
+    pub(super) fn with(mut self, id: &'static str, body: Html) -> PageContent {
         let html = without_controls(&html! { section id=(id) { (body) } }.into_string());
         self.parts.push(PageFragment {
             id,
@@ -96,7 +96,7 @@ impl PageContent {
     }
 
     /// Adds a live part directly after the part `earlier`.
-    pub(super) fn with_after(self, earlier: &str, id: &'static str, body: Markup) -> PageContent {
+    pub(super) fn with_after(self, earlier: &str, id: &'static str, body: Html) -> PageContent {
         let mut page = self.with(id, body);
         if let Some(place) = page.parts.iter().position(|part| part.id == earlier) {
             page.parts[place + 1..].rotate_right(1);
@@ -105,7 +105,7 @@ impl PageContent {
     }
 
     /// Adds a part that is never updated.
-    pub(super) fn with_still(self, id: &'static str, body: Markup) -> PageContent {
+    pub(super) fn with_still(self, id: &'static str, body: Html) -> PageContent {
         let mut page = self.with(id, body);
         if let Some(part) = page.parts.last_mut() {
             part.still = true;
@@ -133,7 +133,7 @@ pub(super) fn member_fragment(status: &ReplicaStatus) -> PageFragment {
     }
 }
 
-fn html_head(title: &str) -> Markup {
+fn html_head(title: &str) -> Html {
     html! {
         meta charset="utf-8";
         meta name="viewport" content="width=device-width, initial-scale=1";
@@ -150,7 +150,7 @@ pub(super) fn full_page(
     status: &ReplicaStatus,
     visitor: &PageVisitor,
     page: &PageContent,
-) -> Markup {
+) -> Html {
     let has_page = |pages: &[NavigationEntry]| pages.iter().any(|(path, ..)| *path == page.way);
     let siblings = WAYS
         .iter()
@@ -176,7 +176,7 @@ pub(super) fn full_page(
                     }
                     div.who {
                         p.farm { (farm) }
-                        (maud::PreEscaped(member_fragment(status).html))
+                        (Html::from_already_escaped(member_fragment(status).html))
                         @match visitor.name() {
                             Some((name, role)) => {
                                 form action="/sign-out" method="post" {
@@ -198,7 +198,7 @@ pub(super) fn full_page(
                 // Content without a navigation entry is not a regular page and has no live updates.
                 main id="main" class={ "of-" (page.way.trim_start_matches('/')) } tabindex="-1"
                     data-live[!page.way.is_empty()] {
-                    @for part in &page.parts { (maud::PreEscaped(&part.html)) }
+                    @for part in &page.parts { (Html::from_already_escaped(part.html.clone())) }
                 }
                 p id="offline" role="status" hidden { "This member is not responding. Retrying …" }
                 dialog id="panel" aria-label="Instance" {
@@ -225,7 +225,7 @@ pub(super) fn full_page(
 }
 
 /// A page without navigation, for visitors who have not signed in.
-pub(super) fn bare_page(title: &str, body: &Markup) -> Markup {
+pub(super) fn bare_page(title: &str, body: &Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -241,7 +241,7 @@ pub(super) fn bare_page(title: &str, body: &Markup) -> Markup {
 }
 
 /// A page that requests `path` again, this time as a same-site navigation.
-pub(super) fn reload_page(path: &str) -> Markup {
+pub(super) fn reload_page(path: &str) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -267,7 +267,7 @@ pub(super) fn page_response(
     let whole = full_page(farm, &status, visitor, page).into_string();
     // Different visitors see different content at the same URL.
     let about = [(CACHE_CONTROL, "private, no-cache"), (VARY, "cookie")];
-    (code, about, Html(whole)).into_response()
+    (code, about, response::Html(whole)).into_response()
 }
 
 /// The error page.

@@ -1,6 +1,6 @@
 //! `/search`: finds commits, runs, versions, fleets and packages, and shows where they are deployed.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::v1;
 use oast_proto::v1::insights_server::Insights;
 use serde::Deserialize;
@@ -48,7 +48,7 @@ pub(super) async fn load_page(
     Ok(page.with_still("results", body))
 }
 
-fn result_tables(results: &v1::SearchResults) -> Markup {
+fn result_tables(results: &v1::SearchResults) -> Html {
     html! {
         @for warning in &results.warnings { p.note { "Warning: " (words::render_message(warning)) "." } }
         @if results.hits.is_empty() && results.packages.is_empty() {
@@ -83,7 +83,7 @@ fn result_tables(results: &v1::SearchResults) -> Markup {
     }
 }
 
-fn deployment_state(state: &str) -> Markup {
+fn deployment_state(state: &str) -> Html {
     let (sign, class, text) = match state {
         "deployed" => ("✔", "good", "deployed"),
         "deploying" => ("●", "busy", "being deployed"),
@@ -100,7 +100,7 @@ fn hit_url(hit: &v1::SearchHit) -> String {
     }
 }
 
-fn package_table(uses: &[v1::PackageUse]) -> Markup {
+fn package_table(uses: &[v1::PackageUse]) -> Html {
     html! {
         table.rows {
             caption { "Packages in fleets" }

@@ -3,7 +3,7 @@
 //! The page script renders relative times (`3 min ago`) from machine-readable timestamps, so an
 //! unchanged page always renders to the same text.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_model::ids::{RolloutId, RunId};
 use oast_model::time::Timestamp;
 use oast_proto::v1;
@@ -23,7 +23,7 @@ pub(super) fn phase_symbol_and_class(phase: &str) -> (&'static str, &'static str
 }
 
 /// A phase with its symbol.
-pub(super) fn phase_label(phase: &str) -> Markup {
+pub(super) fn phase_label(phase: &str) -> Html {
     let (mark, class) = phase_symbol_and_class(phase);
     html! { span.state.(class) { i aria-hidden="true" { (mark) } " " (phase_text(phase)) } }
 }
@@ -70,7 +70,7 @@ pub(super) fn status_symbol_and_class(status: &v1::StatusSummary) -> (&'static s
 }
 
 /// A status with its symbol.
-pub(super) fn status_label(status: &v1::StatusSummary) -> Markup {
+pub(super) fn status_label(status: &v1::StatusSummary) -> Html {
     let (mark, class) = status_symbol_and_class(status);
     html! { span.state.(class) { i aria-hidden="true" { (mark) } " " (phase_text(&status.state)) } }
 }
@@ -88,7 +88,7 @@ pub(super) fn progress_mark(
 pub(super) fn fleet_status_reason(
     status: &v1::StatusSummary,
     waiting: Option<&v1::Waiting>,
-) -> Markup {
+) -> Html {
     let waiting = waiting.filter(|on| on.kind == "approval" && status.state == "awaiting_approval");
     let shortened = waiting.and_then(|on| {
         let (_, count) = on.text.strip_suffix(')')?.rsplit_once('(')?;
@@ -102,7 +102,7 @@ pub(super) fn fleet_status_reason(
 }
 
 /// A rollout's status.
-pub(super) fn rollout_status_label(rollout: &v1::Rollout) -> Markup {
+pub(super) fn rollout_status_label(rollout: &v1::Rollout) -> Html {
     rollout
         .status
         .as_ref()
@@ -111,7 +111,7 @@ pub(super) fn rollout_status_label(rollout: &v1::Rollout) -> Markup {
 
 /// Renders a message with its commands and names as code, and with links to the runs and rollouts
 /// that it mentions.
-pub(super) fn render_message(text: &str) -> Markup {
+pub(super) fn render_message(text: &str) -> Html {
     // A user's words always follow "by NAME: ". A false match only leaves a time in UTC.
     let may_quote = text
         .split_once("by ")
@@ -120,16 +120,16 @@ pub(super) fn render_message(text: &str) -> Markup {
 }
 
 /// Like [`render_message`], for text that a user may have typed: its times stay as they are.
-pub(super) fn render_remark(text: &str) -> Markup {
+pub(super) fn render_remark(text: &str) -> Html {
     with_code(text, link_ids)
 }
 
 /// A user's text as it was typed, with its line breaks.
-pub(super) fn render_typed(text: &str) -> Markup {
+pub(super) fn render_typed(text: &str) -> Html {
     html! { @for line in text.split_inclusive('\n') { (line) @if line.ends_with('\n') { br; } } }
 }
 
-fn with_code(text: &str, render_words: fn(&str) -> Markup) -> Markup {
+fn with_code(text: &str, render_words: fn(&str) -> Html) -> Html {
     let parts: Vec<&str> = text.split('`').collect();
     // A delimiter that is unmatched on its line, or opens inside a word, is an ordinary character.
     let mut before_code = parts.iter().rev().skip(2).step_by(2);
@@ -151,7 +151,7 @@ fn with_code(text: &str, render_words: fn(&str) -> Markup) -> Markup {
 }
 
 /// Shows a timestamp in a message to the second, which the script turns into local time.
-fn with_times(text: &str) -> Markup {
+fn with_times(text: &str) -> Html {
     const SHAPE: &[u8] = b"0000-00-00T00:00:00.000Z";
     let fits = |window: &[u8]| {
         let mut pairs = window.iter().zip(SHAPE);
@@ -169,7 +169,7 @@ fn with_times(text: &str) -> Markup {
 
 /// Links the IDs of runs and rollouts. An ID has a period inside it after a restore, but never ends
 /// with one.
-fn link_ids(text: &str) -> Markup {
+fn link_ids(text: &str) -> Html {
     let ends_word = |letter: char| !letter.is_ascii_alphanumeric() && !matches!(letter, '-' | '.');
     html! {
         @for word in text.split_inclusive(ends_word) {
@@ -209,20 +209,20 @@ pub(super) fn url_with_query(path: &str, parameters: &[(&str, &str)]) -> String 
 }
 
 /// A past time. It shows the date and time, which the script replaces with a relative time.
-pub(super) fn past_time(ms: u64) -> Markup {
+pub(super) fn past_time(ms: u64) -> Html {
     let at = Timestamp::from_millis(ms).to_string();
     let text = at.get(..16).unwrap_or(&at).replace('T', " ");
     html! { time.ago datetime=(at) title=(at) { (text) " UTC" } }
 }
 
 /// A future time. The script shows the time remaining.
-pub(super) fn future_time(ms: u64) -> Markup {
+pub(super) fn future_time(ms: u64) -> Html {
     let at = Timestamp::from_millis(ms).to_string();
     html! { time.until datetime=(at) title=(at) { "until " (format_time_of_day(ms)) " UTC" } }
 }
 
 /// How long something took, or has been running.
-pub(super) fn elapsed_time(from_ms: u64, to_ms: u64) -> Markup {
+pub(super) fn elapsed_time(from_ms: u64, to_ms: u64) -> Html {
     if to_ms > 0 {
         return html! { span.number { (format_duration_ms(to_ms.saturating_sub(from_ms))) } };
     }
@@ -232,7 +232,7 @@ pub(super) fn elapsed_time(from_ms: u64, to_ms: u64) -> Markup {
 
 /// [`elapsed_time`] with a label, for use outside a table. Without the script, the time since the
 /// start is a time of day.
-pub(super) fn labelled_elapsed_time(from_ms: u64, to_ms: u64) -> Markup {
+pub(super) fn labelled_elapsed_time(from_ms: u64, to_ms: u64) -> Html {
     html! { span.elapsed { @if to_ms > 0 { "took " } @else { "running " } (elapsed_time(from_ms, to_ms)) } }
 }
 
@@ -286,12 +286,12 @@ pub(super) fn version_colour_class(version: &str) -> &'static str {
 }
 
 /// An image version as a link; empty if there is no version.
-pub(super) fn version_link(version: &str) -> Markup {
+pub(super) fn version_link(version: &str) -> Html {
     release_link(version, 0)
 }
 
 /// A release as a link to its version; empty if there is no version.
-pub(super) fn release_link(name: &str, revision: u64) -> Markup {
+pub(super) fn release_link(name: &str, revision: u64) -> Html {
     let release = oast_proto::release::release_name(name, revision);
     html! {
         @if let Some((image, number)) = name.split_once(':') {
@@ -306,7 +306,7 @@ pub(super) fn compare_path(from: &str, to: &str) -> String {
 }
 
 /// Renders a commit, its branch, and whether there were uncommitted changes.
-pub(super) fn source_label(commit: &str, branch: &str, dirty: bool) -> Markup {
+pub(super) fn source_label(commit: &str, branch: &str, dirty: bool) -> Html {
     html! {
         @if !branch.is_empty() { span.branch { (branch) } " " }
         @if !commit.is_empty() { code title=(commit) { (short_hash(commit)) } }

@@ -425,7 +425,9 @@ fn parse_blob_facts(
     Ok(BlobFacts {
         name,
         size,
-        modified: modified.into(),
+        modified: modified
+            .try_into()
+            .map_err(|_| unreadable_error("the blob's time is out of range"))?,
         etag: etag.trim_matches('"').to_owned(),
         trashed: trashed.and_then(|seconds| UNIX_EPOCH.checked_add(Duration::from_secs(seconds))),
     })

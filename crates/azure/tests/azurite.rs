@@ -237,7 +237,7 @@ impl UploadSource for Dying {
         let take = |left: u64| left.checked_sub(1);
         match self
             .left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, take)
         {
             Ok(_) => self.source.read(span).await,
             Err(_) => Err(std::io::Error::other("killed")),

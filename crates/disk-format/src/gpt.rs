@@ -95,7 +95,12 @@ pub fn write_tables(
 ) -> io::Result<()> {
     let sectors = len / SECTOR;
     let mut array = vec![0; (ENTRIES * ENTRY_BYTES) as usize];
-    for (entry, partition) in array.chunks_exact_mut(ENTRY_BYTES as usize).zip(partitions) {
+    for (entry, partition) in array
+        .as_chunks_mut::<{ ENTRY_BYTES as usize }>()
+        .0
+        .iter_mut()
+        .zip(partitions)
+    {
         entry[..16].copy_from_slice(&partition.kind.on_disk());
         entry[16..32].copy_from_slice(&partition.id.on_disk());
         entry[32..40].copy_from_slice(&(partition.start / SECTOR).to_le_bytes());
@@ -239,7 +244,9 @@ pub fn read_table(disk: &impl DiskBytes, len: u64, backup: bool) -> Result<Vec<G
     let (first, last) = (u64_at(&header, 40), u64_at(&header, 48));
     let mut entries: Vec<GptEntry> = Vec::new();
     for entry in array
-        .chunks_exact(ENTRY_BYTES as usize)
+        .as_chunks::<{ ENTRY_BYTES as usize }>()
+        .0
+        .iter()
         .filter(|entry| entry[..16] != [0; 16])
     {
         let (start, end) = (u64_at(entry, 32), u64_at(entry, 40));

@@ -68,7 +68,7 @@ pub fn write_qcow2(raw: &File, len: u64, out: &File) -> io::Result<()> {
         (next..all).map(|block| block * CLUSTER),
     )?;
     let mut counts = vec![0; to_usize(blocks * CLUSTER)];
-    for count in counts.chunks_exact_mut(2).take(to_usize(all)) {
+    for count in counts.as_chunks_mut::<2>().0.iter_mut().take(to_usize(all)) {
         count[1] = 1;
     }
     out.write_all_at(&counts, next * CLUSTER)?;

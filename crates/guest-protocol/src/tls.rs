@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
-use rustls::crypto::ring::{default_provider, sign::any_eddsa_type};
+use rustls::crypto::ring::sign::any_eddsa_type;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
@@ -26,7 +26,7 @@ const KEY_HEADER: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
 /// The configuration of a worker that holds `key`.
 pub fn client_config(key: &GuestKeyPair) -> Arc<ClientConfig> {
     let key = AlwaysResolvesClientRawPublicKeys::new(certified_key(key));
-    let mut config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+    let mut config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_protocol_versions(&[&TLS13])
         .expect("ring supports TLS 1.3")
         .dangerous()
@@ -40,7 +40,7 @@ pub fn client_config(key: &GuestKeyPair) -> Arc<ClientConfig> {
 /// The configuration of a daemon that holds `key`.
 pub fn server_config(key: &GuestKeyPair) -> Arc<ServerConfig> {
     let key = AlwaysResolvesServerRawPublicKeys::new(certified_key(key));
-    let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+    let mut config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_protocol_versions(&[&TLS13])
         .expect("ring supports TLS 1.3")
         .with_client_cert_verifier(Arc::new(RawKeyVerifier))
@@ -174,4 +174,13 @@ impl ClientCertVerifier for RawKeyVerifier {
     fn requires_raw_public_keys(&self) -> bool {
         true
     }
+}
+
+/// The algorithms of every TLS connection and signature check.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum algorithms; see rustls in Cargo.toml"
+)]
+fn crypto_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }

@@ -73,7 +73,7 @@ pub(crate) fn run_checks(instance: &GuestInstance) -> ! {
         let retry_ms = retry_pause(now_ms - first_try_ms, now_ms - try_ms, retry_ms);
         let pause_ms = interval_ms.min(if result.is_ok() { FOREVER_MS } else { retry_ms });
         instance.update(|state| {
-            let result = Some(result).filter(|_| due_check(state) == Some(&check));
+            let result = (due_check(state) == Some(&check)).then_some(result);
             // The message may differ each time, which is no reason to tell every watcher at once.
             let passed = |result: &Option<Result<(), String>>| result.as_ref().map(Result::is_ok);
             passed(&std::mem::replace(&mut state.check, result)) != passed(&state.check)

@@ -80,9 +80,10 @@ impl HttpConnection {
         path: &str,
         headers: &[(&str, &str)],
     ) -> Result<HttpResponse, HttpError> {
-        let mut request = Request::get(path).header(HOST, host);
+        let mut request = Request::get(path).header(HOST, host.as_bytes());
         for (name, value) in headers {
-            request = request.header(*name, *value);
+            // Only bytes may be outside ASCII.
+            request = request.header(*name, value.as_bytes());
         }
         let request = request.body(Empty::new()).map_err(|error| {
             let reason = error.to_string();

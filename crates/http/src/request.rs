@@ -99,8 +99,10 @@ impl HttpRequest {
     }
 
     fn with_header(mut self, name: &str, value: &str, is_secret: bool) -> Result<Self, HttpError> {
-        let (Ok(key), Ok(mut value)) = (HeaderName::try_from(name), HeaderValue::try_from(value))
-        else {
+        let (Ok(key), Ok(mut value)) = (
+            HeaderName::try_from(name),
+            HeaderValue::try_from(value.as_bytes()),
+        ) else {
             return Err(HttpError::InvalidRequest {
                 reason: format!("the header {name:?} contains an invalid character"),
             });
@@ -112,7 +114,7 @@ impl HttpRequest {
 
     /// Sets the Authorization header, marked as sensitive so that it is never printed.
     pub fn authorize(&mut self, credentials: &str) {
-        if let Ok(mut value) = HeaderValue::from_str(credentials) {
+        if let Ok(mut value) = HeaderValue::from_bytes(credentials.as_bytes()) {
             value.set_sensitive(true);
             self.headers.insert(AUTHORIZATION, value);
         }

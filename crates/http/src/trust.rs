@@ -99,13 +99,22 @@ impl TrustStore {
     }
 
     pub(crate) fn client_config(&self) -> ClientConfig {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("ring supports the default protocol versions")
             .with_root_certificates(self.load())
             .with_no_client_auth()
     }
+}
+
+/// The algorithms of every TLS connection and signature check.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum algorithms; see rustls in Cargo.toml"
+)]
+pub(crate) fn crypto_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Signatures of tokens, verified with the library that the rest of the farm uses for them.
 
-use jsonwebtoken::crypto::{CryptoProvider, JwkUtils, JwtVerifier};
+use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::signature::{self, Verifier};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind};
@@ -28,7 +28,7 @@ static VERIFIES: CryptoProvider = CryptoProvider {
         })),
         false => Err(Error::from(ErrorKind::InvalidAlgorithm)),
     },
-    jwk_utils: JwkUtils::new_unimplemented(),
+    key_utils: KeyUtils::new_unimplemented(),
 };
 
 /// Installs the crypto provider. Idempotent.

@@ -19,7 +19,6 @@ use hyper_util::rt::TokioIo;
 use oast_daemon::clock::SharedClock;
 use rustls::ClientConfig;
 use rustls::client::WebPkiServerVerifier;
-use rustls::crypto::ring;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -143,7 +142,7 @@ impl MemberDialer {
             return Err(DialError::NoRoots);
         }
         let store = root_store(roots).map_err(DialError::Setup)?;
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(crate::provider::crypto_provider());
         let inner = WebPkiServerVerifier::builder_with_provider(store.into(), provider).build();
         let inner =
             inner.map_err(|err| DialError::Setup(rustls::Error::General(err.to_string())))?;
@@ -176,7 +175,7 @@ impl MemberDialer {
         trust: ExternalTrust,
         clock: SharedClock,
     ) -> Result<MemberDialer, DialError> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(crate::provider::crypto_provider());
         let strangers = ExternalVerifier {
             trust,
             provider: provider.clone(),

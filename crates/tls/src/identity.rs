@@ -431,7 +431,7 @@ fn load_certificates(options: &IdentityOptions) -> Result<LoadedCertificates, Tl
         err,
     };
     let general = |err: &dyn std::error::Error| setup(rustls::Error::General(err.to_string()));
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(crate::provider::crypto_provider());
     let store = Arc::new(root_store(&roots).map_err(setup)?);
     let callers = CallerVerifier::new(store.clone(), provider.clone(), name.clone());
     let callers = Arc::new(callers.map_err(|err| general(&err))?);

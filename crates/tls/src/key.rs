@@ -39,7 +39,7 @@ impl PrivateKey {
     /// # Errors
     /// [`KeyError::Make`].
     pub fn generate() -> Result<PrivateKey, KeyError> {
-        let pair = KeyPair::generate().map_err(KeyError::Make)?;
+        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(KeyError::Make)?;
         Ok(PrivateKey(Secret::new(pair.serialize_der())))
     }
 

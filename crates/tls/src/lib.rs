@@ -39,6 +39,7 @@ mod key;
 mod name;
 mod pem;
 mod problem;
+mod provider;
 mod renewal;
 pub mod request;
 mod signed_data;

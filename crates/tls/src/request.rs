@@ -4,7 +4,6 @@
 //! presented certificate, never from the request's own claims.
 
 use rcgen::{CertificateParams, DistinguishedName, DnType};
-use rustls::crypto::ring;
 
 use super::der::{self, DerReader, MalformedDer};
 use super::key::{KeyError, PrivateKey, PublicKey};
@@ -79,7 +78,7 @@ fn check_signature(envelope: &[u8], key: &PublicKey) -> Result<(), RequestError>
     let algorithm = parts.value(der::SEQUENCE)?;
     let signature = parts.bits()?;
     parts.expect_end()?;
-    let algorithms = ring::default_provider().signature_verification_algorithms;
+    let algorithms = crate::provider::crypto_provider().signature_verification_algorithms;
     let verifier = algorithms.all.iter().find(|algorithms| {
         algorithms.public_key_alg_id().as_ref() == key.algorithm_id()
             && algorithms.signature_alg_id().as_ref() == algorithm

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use oast_types::time::Timestamp;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, RootCertStore, SignatureScheme};
@@ -122,7 +121,9 @@ impl SignedMessage {
             .map(|one| one.der().clone())
             .collect();
         let now = UnixTime::since_unix_epoch(Duration::from_millis(now.as_millis()));
-        let algorithms = default_provider().signature_verification_algorithms.all;
+        let algorithms = crate::provider::crypto_provider()
+            .signature_verification_algorithms
+            .all;
         let verified = ParsedCertificate::try_from(self.signer.der()).and_then(|signer| {
             verify_server_cert_signed_by_trust_anchor(&signer, roots, &candidates, now, algorithms)
         });
@@ -176,7 +177,9 @@ fn check_signature(
     let mut key = DerReader::new(signer.public_key()).inside(der::SEQUENCE)?;
     let key_kind = key.value(der::SEQUENCE)?;
     let key = key.bits()?;
-    let known_algorithms = default_provider().signature_verification_algorithms.mapping;
+    let known_algorithms = crate::provider::crypto_provider()
+        .signature_verification_algorithms
+        .mapping;
     let is_valid = known_algorithms
         .iter()
         .filter(|(scheme, _)| schemes.contains(scheme))

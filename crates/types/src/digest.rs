@@ -46,7 +46,7 @@ struct HexDigest([u8; 64]);
 impl HexDigest {
     fn of(digest: &Digest) -> HexDigest {
         let mut text = [0; 64];
-        for (pair, byte) in text.chunks_exact_mut(2).zip(digest.0) {
+        for (pair, byte) in text.as_chunks_mut::<2>().0.iter_mut().zip(digest.0) {
             pair[0] = DIGITS[usize::from(byte >> 4)];
             pair[1] = DIGITS[usize::from(byte & 15)];
         }
@@ -102,7 +102,7 @@ impl FromStr for Digest {
     fn from_str(text: &str) -> Result<Digest, ParseDigestError> {
         let digit = |byte: u8| char::from(byte).to_digit(16);
         let mut bytes = [0; 32];
-        let pairs = text.as_bytes().chunks_exact(2);
+        let (pairs, _) = text.as_bytes().as_chunks::<2>();
         for (byte, pair) in bytes.iter_mut().zip(pairs) {
             let (high, low) = digit(pair[0])
                 .zip(digit(pair[1]))

@@ -149,15 +149,21 @@ macro_rules! sequence_id {
 
 sequence_id!(
     /// One execution of a pipeline revision.
-    RunId, "r", "run ID"
+    RunId,
+    "r",
+    "run ID"
 );
 sequence_id!(
     /// One move of a fleet from a version to another.
-    RolloutId, "ro", "rollout ID"
+    RolloutId,
+    "ro",
+    "rollout ID"
 );
 sequence_id!(
     /// One execution of a hook, a job or a user's command.
-    ExecutionId, "cmd", "execution ID"
+    ExecutionId,
+    "cmd",
+    "execution ID"
 );
 
 /// The fencing token of one attempt: the sequence of its grant. Every report carries it.

@@ -78,7 +78,7 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, TextError> {
     if units.len() % 2 == 1 {
         return Err(TextError::Damaged);
     }
-    let units = units.chunks_exact(2).map(|unit| match order {
+    let units = units.as_chunks::<2>().0.iter().map(|unit| match order {
         ByteOrder::Big => u16::from_be_bytes([unit[0], unit[1]]),
         ByteOrder::Little => u16::from_le_bytes([unit[0], unit[1]]),
     });

@@ -119,6 +119,10 @@ impl Tls {
         };
         let (authority_pem, own, key) = made().map_err(io::Error::other)?;
         let key = PrivateKeyDer::try_from(key.serialize_der()).map_err(io::Error::other)?;
+        #[expect(
+            deprecated,
+            reason = "ring has no post-quantum algorithms; see rustls in Cargo.toml"
+        )]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

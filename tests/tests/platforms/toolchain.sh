@@ -1,7 +1,7 @@
 #!/bin/sh
 # Stands in for Microsoft's linker and librarian, with LLD and MinGW's C runtime. Run it with a command, such as
-# `cargo build --target x86_64-pc-windows-msvc`, to give that the toolchain. OAST_WINDOWS_STD is `bin` in the
-# environment of windows.txt.
+# `cargo build --target x86_64-pc-windows-msvc`, to give that the toolchain. OAST_CROSS_RUST is `bin` in the
+# environment of packages.txt.
 set -eu
 here=$(dirname "$(realpath "$0")")
 lld=$(rustc --print target-libdir)/../bin/rust-lld
@@ -10,13 +10,13 @@ gcc=x86_64-w64-mingw32-gcc
 case $1 in
 cargo)
     export CARGO_TARGET_X86_64_PC_WINDOWS_MSVC_LINKER="$here/toolchain.sh"
-    export CARGO_TARGET_X86_64_PC_WINDOWS_MSVC_RUSTFLAGS="--sysroot ${OAST_WINDOWS_STD%/bin} -C linker-flavor=msvc"
+    export CARGO_TARGET_X86_64_PC_WINDOWS_MSVC_RUSTFLAGS="-C linker-flavor=msvc"
     export AR_x86_64_pc_windows_msvc="$here/toolchain.sh"
-    export CC_x86_64_pc_windows_msvc=$gcc
-    exec "$@"
+    export CC_x86_64_pc_windows_msvc=$gcc RUSTC="$OAST_CROSS_RUST/rustc"
+    exec "$OAST_CROSS_RUST/$@"
     ;;
 rustc)
-    exec "$@" --sysroot "${OAST_WINDOWS_STD%/bin}" -C linker="$here/toolchain.sh" -C linker-flavor=msvc
+    exec "$OAST_CROSS_RUST/$@" -C linker="$here/toolchain.sh" -C linker-flavor=msvc
     ;;
 -out:* | -nologo)
     exec "$lld" -flavor link /lib "$@"

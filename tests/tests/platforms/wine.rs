@@ -25,7 +25,7 @@ impl WindowsMachine {
     /// None if a prerequisite is missing, which counts as a skip.
     pub fn install(test: &str) -> Result<Option<WindowsMachine>> {
         let has_programs = need::program("wine") && need::program(MINGW);
-        let has_library = std::env::var_os("OAST_WINDOWS_STD").is_some();
+        let has_library = std::env::var_os("OAST_CROSS_RUST").is_some();
         let what = "Wine, MinGW and Rust's library for Windows (`cargo xtask test` installs them)";
         if !need::have(has_programs && has_library, what, test) {
             return Ok(None);
@@ -37,18 +37,22 @@ impl WindowsMachine {
             machine.folder.path(),
             need::workspace().join("tests/tests/platforms"),
         );
+        let target = target_folder()?.join("windows-build");
         let toolchain = || super::build_command(&sources.join("toolchain.sh"));
-        run(toolchain().args([
-            "cargo",
-            "build",
-            "--locked",
-            "--package",
-            "oast-client",
-            "--target",
-            TARGET,
-        ]))?;
+        run(toolchain()
+            .args([
+                "cargo",
+                "build",
+                "--locked",
+                "--ignore-rust-version",
+                "--package",
+                "oast-client",
+                "--target",
+                TARGET,
+            ])
+            .env("CARGO_TARGET_DIR", &target))?;
         fs::copy(
-            target_folder()?.join(TARGET).join("debug/oast-client.exe"),
+            target.join(TARGET).join("debug/oast-client.exe"),
             folder.join("oast.exe"),
         )?;
         run(toolchain()

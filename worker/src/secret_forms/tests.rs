@@ -53,7 +53,7 @@ fn every_line_of_wrapped_base64_is_masked() {
         .map(|number| format!("{number}x"))
         .fold(String::new(), |all, part| all + &part);
     let encoded = STANDARD.encode(format!("{value}\n"));
-    for line in encoded.as_bytes().chunks_exact(76) {
+    for line in encoded.as_bytes().as_chunks::<76>().0 {
         assert_eq!(masked(&value, std::str::from_utf8(line).unwrap()), "***");
     }
     assert!(is_found(&value, &encoded[..76]));

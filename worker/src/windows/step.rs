@@ -53,7 +53,7 @@ impl WindowsStep<'_> {
             let parameters = [("FilesDirectory", FILES.into()), ("Step", step)];
             statements = script_call(WITH_FILES, &parameters);
         }
-        let key = Some(key).filter(|_| !self.secrets.is_empty());
+        let key = (!self.secrets.is_empty()).then_some(key);
         Some(WindowsScript::new(&statements, key))
     }
 

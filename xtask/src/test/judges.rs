@@ -144,14 +144,6 @@ pub const GRPC: ExternalChecker = ExternalChecker {
     variable: "OAST_GRPC",
 };
 
-/// Rust's standard library for Windows, in the version of rust-toolchain.toml.
-pub const WINDOWS_STD: ExternalChecker = ExternalChecker {
-    requirements: "tests/tests/platforms/windows.txt",
-    installer: PackageInstaller::Conda,
-    folder: "windows-std",
-    variable: "OAST_WINDOWS_STD",
-};
-
 /// PowerShell, the `tar` of Windows, and .NET, which run what Windows VMs receive.
 pub const POWERSHELL: ExternalChecker = ExternalChecker {
     requirements: "tests/tests/windows/packages.txt",
@@ -160,12 +152,12 @@ pub const POWERSHELL: ExternalChecker = ExternalChecker {
     variable: "OAST_POWERSHELL",
 };
 
-/// A Rust compiler with the standard library for macOS.
-pub const MACOS_RUST: ExternalChecker = ExternalChecker {
-    requirements: "tests/tests/platforms/macos.txt",
+/// conda-forge's Rust with its libraries for macOS and Windows, which fit only that compiler.
+pub const CROSS_RUST: ExternalChecker = ExternalChecker {
+    requirements: "tests/tests/platforms/packages.txt",
     installer: PackageInstaller::Conda,
-    folder: "macos-rust",
-    variable: "OAST_MACOS_RUST",
+    folder: "cross-rust",
+    variable: "OAST_CROSS_RUST",
 };
 
 /// Checks the GitHub workflows.
@@ -191,8 +183,7 @@ pub fn checker(name: &str) -> Option<&'static ExternalChecker> {
         &GITHUB_API,
         &TOOLS,
         &GRPC,
-        &WINDOWS_STD,
-        &MACOS_RUST,
+        &CROSS_RUST,
         &POWERSHELL,
     ];
     all.into_iter().find(|checker| checker.folder == name)
@@ -256,6 +247,7 @@ fn npm(folder: &Path, wanted: &str) -> Result<()> {
     let mut install = Command::new("npm");
     install.args([
         "install",
+        "--engine-strict",
         "--ignore-scripts",
         "--no-audit",
         "--no-fund",

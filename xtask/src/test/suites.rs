@@ -122,7 +122,7 @@ impl TestSuite {
             SuiteLoad::Background => (LONG_LIMIT, CpuPriority::Low),
             _ if self.seconds > SUITE_LIMIT.as_secs() => (LONG_LIMIT, CpuPriority::Normal),
             // Its first run also compiles the client for two other systems.
-            _ if self.needs.iter().any(|name| name == "windows-std") => {
+            _ if self.needs.iter().any(|name| name == "cross-rust") => {
                 (LONG_LIMIT, CpuPriority::Normal)
             }
             SuiteLoad::Light | SuiteLoad::Busy | SuiteLoad::Timed => {

@@ -63,7 +63,7 @@ const BANS: &[BannedPattern] = &[
     banned_in_model("Instant", NO_CLOCK),
     banned_in_model("SystemTime", NO_CLOCK),
     banned_in_model("Timestamp::now", NO_CLOCK),
-    banned_in_model("Zoned::now", NO_CLOCK),
+    banned_in_model("ZonedDateTime::now", NO_CLOCK),
     banned_in_model("rand::", PURE),
     banned_in_model("getrandom", PURE),
     banned_in_model("std::fs", PURE),

@@ -34,8 +34,7 @@ pub(super) fn fleet_events(fleet: &FleetRecord) -> Vec<v1::FleetEvent> {
 fn job_failure(execution: &CommandExecution) -> Option<v1::FleetEvent> {
     let (at, end) = execution.ended.as_ref()?;
     let has_failed = !matches!(end, CommandEnd::Succeeded | CommandEnd::Cancelled { .. });
-    let mut end =
-        Some(end.clone()).filter(|_| has_failed && execution.cause == ExecutionCause::Job)?;
+    let mut end = (has_failed && execution.cause == ExecutionCause::Job).then(|| end.clone())?;
     let error_line = match &mut end {
         CommandEnd::Failed { line, .. } => std::mem::take(line),
         _ => String::new(),

@@ -393,7 +393,7 @@ async fn a_call_ends_with_its_deadline_and_says_so() {
 fn deadlines_are_read_as_grpc_writes_them() {
     let read = |text: &'static str| {
         let mut headers = HeaderMap::new();
-        headers.insert("grpc-timeout", text.parse().unwrap());
+        headers.insert("grpc-timeout", text.as_bytes().try_into().unwrap());
         super::auth::grpc_timeout(&headers).map_err(|status| status.code())
     };
     assert_eq!(read("250m"), Ok(Some(Duration::from_millis(250))));

@@ -1,6 +1,6 @@
 //! `/activity`: who did what, newest first: runs, rollouts, versions, revocations.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use oast_model::reason::released;
 use oast_proto::v1;
@@ -71,7 +71,7 @@ pub(crate) async fn load_page(
     }
 }
 
-fn audit_log(records: &[v1::AuditRecord], list: &ListQuery) -> Markup {
+fn audit_log(records: &[v1::AuditRecord], list: &ListQuery) -> Html {
     let records = records.iter().filter(|record| {
         let action = released::describe_audited_action(&record.what, &record.object);
 
@@ -212,7 +212,7 @@ fn static_phase(phase: &str) -> &'static str {
         .unwrap_or("failed")
 }
 
-fn event_list(events: &[ActivityEvent], list: &ListQuery) -> Markup {
+fn event_list(events: &[ActivityEvent], list: &ListQuery) -> Html {
     let page = list.select(events, TABLE_ROWS, |event| {
         format!("{} {} {}", event.who, event.what, event.why)
     });

@@ -2,7 +2,7 @@
 
 mod data;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
 use oast_proto::v1::operator_server::Operator;
@@ -47,7 +47,7 @@ pub(crate) async fn load_page(
     Ok(page.with("data", data::load_section(api, visitor).await))
 }
 
-fn shared_folders(store: &v1::StoreStatus) -> Markup {
+fn shared_folders(store: &v1::StoreStatus) -> Html {
     html! {
         h2 { "Shared store" }
         @for folder in store.folders.iter().filter(|folder| !folder.problem.is_empty()) {
@@ -64,7 +64,7 @@ fn shared_folders(store: &v1::StoreStatus) -> Markup {
     }
 }
 
-fn member_table(own: &v1::RaftStatus, peers: &[v1::Peer], version: &v1::FarmVersion) -> Markup {
+fn member_table(own: &v1::RaftStatus, peers: &[v1::Peer], version: &v1::FarmVersion) -> Html {
     let answer = peers
         .iter()
         .filter(|peer| peer.voter && peer.answers)
@@ -104,7 +104,7 @@ fn member_table(own: &v1::RaftStatus, peers: &[v1::Peer], version: &v1::FarmVers
     }
 }
 
-fn member_row(peer: &v1::Peer, version: &v1::FarmVersion) -> Markup {
+fn member_row(peer: &v1::Peer, version: &v1::FarmVersion) -> Html {
     let supported = version
         .members
         .iter()

@@ -1,6 +1,6 @@
 //! `/workers`: connected workers, their capabilities and their current tasks.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::v1;
 use oast_proto::v1::operator_server::Operator;
 use tonic::Status;
@@ -55,7 +55,7 @@ fn task_owners(api: &ApiService, workers: &[v1::Worker]) -> TaskOwners {
     owned.collect()
 }
 
-fn worker_table(workers: &[v1::Worker], owners: &TaskOwners, list: &ListQuery) -> Markup {
+fn worker_table(workers: &[v1::Worker], owners: &TaskOwners, list: &ListQuery) -> Html {
     let page = list.select(workers, TABLE_ROWS, |worker| {
         format!(
             "{} {} {}",
@@ -102,7 +102,7 @@ fn worker_table(workers: &[v1::Worker], owners: &TaskOwners, list: &ListQuery) -
     }
 }
 
-fn worker_state_label(worker: &v1::Worker) -> Markup {
+fn worker_state_label(worker: &v1::Worker) -> Html {
     html! {
         @if worker.silent_ms > SILENT_MS { span.state.bad { "✖ no heartbeat for " (words::format_duration_ms(worker.silent_ms)) } }
         @else if worker.tasks.is_empty() { span.state.quiet { "○ free" } }
@@ -110,7 +110,7 @@ fn worker_state_label(worker: &v1::Worker) -> Markup {
     }
 }
 
-fn slots_of(worker: &v1::Worker) -> Markup {
+fn slots_of(worker: &v1::Worker) -> Html {
     let busy = worker.tasks.len();
     html! { span title={ (busy) " of " (worker.slots) " busy" } {
         (busy) " / " (worker.slots)

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_ledger::delivery::delivery_problems;
 use oast_model::excerpt;
 use oast_proto::v1;
@@ -36,7 +36,7 @@ pub(crate) async fn load_section(
     fleets: &[v1::Fleet],
     rollouts: &[v1::Rollout],
     pipelines: &[v1::Pipeline],
-) -> Result<Markup, Status> {
+) -> Result<Html, Status> {
     let is_urgent = |fleet: &&v1::Fleet| status_if_urgent(fleet.status.as_ref()).is_some();
     let mut urgent: Vec<&v1::Fleet> = fleets.iter().filter(is_urgent).collect();
     urgent.sort_by_key(|fleet| Reverse((is_critical(fleet.status.as_ref()), fleet.seq)));
@@ -82,7 +82,7 @@ pub(crate) async fn load_section(
 }
 
 /// What a restore leaves to do, apart from the declared fleets.
-fn restore_items(api: &ApiService, visitor: &PageVisitor) -> Vec<Markup> {
+fn restore_items(api: &ApiService, visitor: &PageVisitor) -> Vec<Html> {
     let view = api.farm.view();
     let hold = view.awaits_decision().then(|| {
         html! {
@@ -105,7 +105,7 @@ fn restore_items(api: &ApiService, visitor: &PageVisitor) -> Vec<Markup> {
     hold.into_iter().chain(unknown).collect()
 }
 
-fn upkeep_item(warning: &v1::UpkeepWarning) -> Markup {
+fn upkeep_item(warning: &v1::UpkeepWarning) -> Html {
     html! {
         li.wait {
             div.title { b { "Farm " (warning.subject) } }
@@ -115,7 +115,7 @@ fn upkeep_item(warning: &v1::UpkeepWarning) -> Markup {
 }
 
 /// The visitor's resources whose statuses or notifications are not delivered.
-async fn delivery_items(api: &ApiService, visitor: &PageVisitor) -> Result<Vec<Markup>, Status> {
+async fn delivery_items(api: &ApiService, visitor: &PageVisitor) -> Result<Vec<Html>, Status> {
     // Listing prints every resource, which most farms can be spared.
     if delivery_problems(&api.farm.view()).is_empty() {
         return Ok(Vec::new());
@@ -184,8 +184,8 @@ fn fleet_item(
     visitor: &PageVisitor,
     fleet: &v1::Fleet,
     active: Option<&v1::Rollout>,
-    roll_back: &Markup,
-) -> Markup {
+    roll_back: &Html,
+) -> Html {
     let Some(status) = &fleet.status else {
         return html! {};
     };
@@ -217,7 +217,7 @@ fn failure_item(
     pipeline: &v1::Pipeline,
     branch: &v1::PipelineBranch,
     run: Option<&v1::Run>,
-) -> Markup {
+) -> Html {
     html! {
         li.bad {
             div.title {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_model::fleet::VersionRef;
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
@@ -27,11 +27,11 @@ pub(crate) struct BoardData<'a> {
 }
 
 /// Draws the Promote button of a fleet, given the fleet before it.
-type PromoteButton<'a> = &'a dyn Fn(&v1::BoardCell, &v1::Fleet, &v1::Fleet) -> Markup;
+type PromoteButton<'a> = &'a dyn Fn(&v1::BoardCell, &v1::Fleet, &v1::Fleet) -> Html;
 /// Finds the details of the rollback that a fleet last went through.
 type LastRollback<'a> = &'a dyn Fn(&v1::Fleet) -> Option<String>;
 
-pub(crate) async fn board_section(visitor: &PageVisitor, data: BoardData<'_>) -> Markup {
+pub(crate) async fn board_section(visitor: &PageVisitor, data: BoardData<'_>) -> Html {
     // Only the rollbacks of the displayed services are read.
     let mut rollbacks = BTreeMap::new();
     for service in shown_services(data).items {
@@ -59,11 +59,7 @@ fn shown_services(data: BoardData<'_>) -> ListPage<'_, v1::BoardService> {
     })
 }
 
-fn draw_board(
-    data: BoardData<'_>,
-    promote: PromoteButton<'_>,
-    rollback: LastRollback<'_>,
-) -> Markup {
+fn draw_board(data: BoardData<'_>, promote: PromoteButton<'_>, rollback: LastRollback<'_>) -> Html {
     let fleets = data.fleets.iter().map(|one| (one.name.as_str(), one));
     let fleets: BTreeMap<&str, &v1::Fleet> = fleets.collect();
     let pipelines = data.pipelines.iter();
@@ -99,7 +95,7 @@ fn draw_board(
     }
 }
 
-fn service_heading(service: &v1::BoardService, pipeline: Option<&v1::Pipeline>) -> Markup {
+fn service_heading(service: &v1::BoardService, pipeline: Option<&v1::Pipeline>) -> Html {
     let newest = pipeline.and_then(|pipeline| pipeline.branches.first());
     // A run that waits for a rollout has that rollout's status, which its cell shows.
     let is_own = |status: &&v1::StatusSummary| !["notice", "warning"].contains(&&*status.level);
@@ -132,7 +128,7 @@ fn has_drifted(fleet: &v1::Fleet) -> bool {
 }
 
 /// How far the fleet before a cell is ahead of it.
-fn fleet_lead_label(cell: &v1::BoardCell, fleet: &v1::Fleet, previous: &v1::Fleet) -> Markup {
+fn fleet_lead_label(cell: &v1::BoardCell, fleet: &v1::Fleet, previous: &v1::Fleet) -> Html {
     let same = match has_drifted(fleet) || has_drifted(previous) {
         true => "same stable version",
         false => "in sync",
@@ -164,7 +160,7 @@ fn promote_button(
     cell: &v1::BoardCell,
     fleet: &v1::Fleet,
     previous: &v1::Fleet,
-) -> Markup {
+) -> Html {
     let Ok(version) = previous.promotable.parse::<VersionRef>() else {
         return html! {};
     };
@@ -181,7 +177,7 @@ fn promote_button(
     actions::promotion_button(visitor, fleet, &previous.name, &version, &changes)
 }
 
-fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet, rollback: Option<&str>) -> Markup {
+fn fleet_cell(cell: &v1::BoardCell, fleet: &v1::Fleet, rollback: Option<&str>) -> Html {
     let class = fleet
         .status
         .as_ref()

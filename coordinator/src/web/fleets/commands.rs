@@ -1,6 +1,6 @@
 //! A rollout's hooks, and a fleet's jobs and executions, as parts of their pages.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_model::time::Timestamp;
 use oast_proto::v1;
 
@@ -11,7 +11,7 @@ use crate::web::words;
 const EXECUTIONS: usize = 20;
 
 /// The hooks of a rollout; nothing if it has none.
-pub(crate) fn hooks_section(rollout: &v1::Rollout) -> Markup {
+pub(crate) fn hooks_section(rollout: &v1::Rollout) -> Html {
     html! { @if !rollout.hooks.is_empty() {
         // The script follows the log while this id is present.
         h2 id=[(!rollout.ended).then_some("hooks-open")] { "Hooks" }
@@ -31,7 +31,7 @@ pub(crate) fn hooks_section(rollout: &v1::Rollout) -> Markup {
 }
 
 /// The jobs and recent executions of a fleet; nothing if it has neither.
-pub(super) fn history_section(response: &v1::ListCommandsResponse) -> Markup {
+pub(super) fn history_section(response: &v1::ListCommandsResponse) -> Html {
     html! {
         @if !(response.jobs.is_empty() && response.executions.is_empty()) { h2 { "Commands" } }
         @for job in &response.jobs {
@@ -53,7 +53,7 @@ pub(super) fn history_section(response: &v1::ListCommandsResponse) -> Markup {
     }
 }
 
-fn execution_row(one: &v1::CommandExecution) -> Markup {
+fn execution_row(one: &v1::CommandExecution) -> Html {
     html! { tr {
         td { (words::phase_label(&one.state)) }
         td.wide {

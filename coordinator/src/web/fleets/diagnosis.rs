@@ -1,6 +1,6 @@
 //! The parts of pages that show what happens inside instances: usage, units, log lines and evidence.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::v1;
 use oast_proto::v1::diagnosis_server::Diagnosis as _;
 use tonic::{Code, Status};
@@ -35,7 +35,7 @@ pub(crate) async fn of_rollouts(
     api: &ApiService,
     visitor: &PageVisitor,
     rollouts: &[v1::Rollout],
-) -> Markup {
+) -> Html {
     let mut all = Vec::new();
     for rollout in rollouts {
         if rollout.batches.iter().any(|batch| batch.phase == "failed") {
@@ -59,7 +59,7 @@ pub(super) async fn of_fleet(
     api: &ApiService,
     visitor: &PageVisitor,
     fleet: &str,
-) -> Option<[Markup; 2]> {
+) -> Option<[Html; 2]> {
     let fleet_usage = load_usage(api, visitor, fleet).await;
     if matches!(&fleet_usage, Err(status) if status.code() == Code::FailedPrecondition) {
         return None;
@@ -83,18 +83,18 @@ pub(super) async fn of_fleet(
     Some([usage_section(&fleet_usage.unwrap_or_default()), failures])
 }
 
-fn instance_link(fleet: &str, instance: &str) -> Markup {
+fn instance_link(fleet: &str, instance: &str) -> Html {
     html! { a href={ "/fleets/" (fleet) "/instances/" (instance) } { (instance) } }
 }
 
 /// A release, linked to its version.
-pub(crate) fn release_link(release: &str) -> Markup {
+pub(crate) fn release_link(release: &str) -> Html {
     let (version, revision) = release.split_once('+').unwrap_or((release, ""));
     words::release_link(version, revision.parse().unwrap_or(0))
 }
 
 /// An instance's condition or a unit's state.
-pub(super) fn state_label(word: &str) -> Markup {
+pub(super) fn state_label(word: &str) -> Html {
     let (mark, class) = match word {
         "serving" | "active" => ("✔", "good"),
         "unhealthy" | "failed" | "restarting" => ("✖", "bad"),
@@ -126,11 +126,11 @@ pub(super) fn usage_cells(figures: Option<v1::UsageFigures>) -> [String; 5] {
     ]
 }
 
-pub(super) fn modified_tag() -> Markup {
+pub(super) fn modified_tag() -> Html {
     html! { span.tag title="A user has run a command on this instance." { "modified" } }
 }
 
-fn usage_section(usage: &v1::FleetUsage) -> Markup {
+fn usage_section(usage: &v1::FleetUsage) -> Html {
     let mut rows: Vec<&v1::InstanceUsage> = usage.instances.iter().collect();
     if rows.len() > ROWS {
         rows.sort_by_key(|one| {
@@ -172,7 +172,7 @@ fn usage_section(usage: &v1::FleetUsage) -> Markup {
     }
 }
 
-pub(super) fn unit_table(units: &[v1::UnitStatus]) -> Markup {
+pub(super) fn unit_table(units: &[v1::UnitStatus]) -> Html {
     html! {
         table.rows {
             thead { tr {
@@ -194,7 +194,7 @@ pub(super) fn unit_table(units: &[v1::UnitStatus]) -> Markup {
 }
 
 /// Log lines, each after its time of day in UTC, its instance and release if they differ, and its unit.
-pub(super) fn log_line_block(lines: &[v1::FleetLogLine], is_mixed: bool) -> Markup {
+pub(super) fn log_line_block(lines: &[v1::FleetLogLine], is_mixed: bool) -> Html {
     html! {
         pre.details.log.journal tabindex="0" { code {
             @for line in lines { @for part in line.parts() {
@@ -207,7 +207,7 @@ pub(super) fn log_line_block(lines: &[v1::FleetLogLine], is_mixed: bool) -> Mark
     }
 }
 
-fn evidence_headline(one: &v1::InstanceEvidence) -> Markup {
+fn evidence_headline(one: &v1::InstanceEvidence) -> Html {
     html! {
         b { (instance_link(&one.fleet, &one.instance)) } " " (release_link(&one.release)) " "
         @match one.cause.as_str() {
@@ -220,7 +220,7 @@ fn evidence_headline(one: &v1::InstanceEvidence) -> Markup {
 }
 
 /// What was stored about failed instances. Only the first one's last lines are unfolded.
-pub(super) fn evidence_section(all: &[&v1::InstanceEvidence]) -> Markup {
+pub(super) fn evidence_section(all: &[&v1::InstanceEvidence]) -> Html {
     html! {
         @if !all.is_empty() {
             h2 { "Failed instances" }

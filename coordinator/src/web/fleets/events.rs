@@ -1,6 +1,6 @@
 //! A fleet's failures, recoveries, failed jobs and rollouts, in one list.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::fleet_overview::TimelineEntry;
 use oast_proto::v1;
 
@@ -11,7 +11,7 @@ use crate::web::words;
 const SHOWN: usize = 8;
 
 /// Empty for a fleet to which nothing has happened.
-pub(super) fn events_section(fleet: &v1::Fleet, rollouts: &[v1::Rollout]) -> Markup {
+pub(super) fn events_section(fleet: &v1::Fleet, rollouts: &[v1::Rollout]) -> Html {
     let entries = fleet.timeline(rollouts);
     let (newest, earlier) = entries.split_at(entries.len().min(SHOWN));
     html! {
@@ -22,7 +22,7 @@ pub(super) fn events_section(fleet: &v1::Fleet, rollouts: &[v1::Rollout]) -> Mar
     }
 }
 
-fn entry_table(entries: &[TimelineEntry]) -> Markup {
+fn entry_table(entries: &[TimelineEntry]) -> Html {
     html! {
         table.rows.timeline {
             thead { tr { th { "Time" } th { "State" } th { "What happened" } } }
@@ -41,7 +41,7 @@ fn entry_table(entries: &[TimelineEntry]) -> Markup {
     }
 }
 
-fn state_label(entry: &TimelineEntry) -> Markup {
+fn state_label(entry: &TimelineEntry) -> Html {
     let level = match entry.state.as_str() {
         phase if !entry.rollout.is_empty() => return words::phase_label(phase),
         "recovered" => "ok",

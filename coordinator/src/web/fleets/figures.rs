@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::fleet_overview::{FigureChart, REVIEW_COLUMNS, format_quantity};
 use oast_proto::v1;
 
@@ -17,11 +17,7 @@ const HEIGHT: f64 = 100.0;
 /// The deployments that are named below the charts.
 const NAMED_STARTS: usize = 8;
 
-pub(super) fn charts_section(
-    fleet: &v1::Fleet,
-    overview: &v1::FleetOverview,
-    hours: u32,
-) -> Markup {
+pub(super) fn charts_section(fleet: &v1::Fleet, overview: &v1::FleetOverview, hours: u32) -> Html {
     let marks = chart_marks(fleet, overview);
     let named = &overview.starts[overview.starts.len().saturating_sub(NAMED_STARTS)..];
     html! {
@@ -60,7 +56,7 @@ fn x_of(overview: &v1::FleetOverview, at_ms: u64) -> f64 {
 }
 
 /// The failures and deployments, which are the same in every chart.
-fn chart_marks(fleet: &v1::Fleet, overview: &v1::FleetOverview) -> Markup {
+fn chart_marks(fleet: &v1::Fleet, overview: &v1::FleetOverview) -> Html {
     let events = || fleet.events.iter().filter(|it| it.state != "job_failed");
     let ends = [overview.until_ms]
         .into_iter()
@@ -81,11 +77,7 @@ fn chart_marks(fleet: &v1::Fleet, overview: &v1::FleetOverview) -> Markup {
     }
 }
 
-fn line_chart(
-    overview: &v1::FleetOverview,
-    (name, unit, read): FigureChart,
-    marks: &Markup,
-) -> Markup {
+fn line_chart(overview: &v1::FleetOverview, (name, unit, read): FigureChart, marks: &Html) -> Html {
     let points = overview.points.iter();
     let values: Vec<(&v1::ReleasePeriod, f64)> =
         points.filter_map(|it| Some((it, read(it)?))).collect();
@@ -126,7 +118,7 @@ fn line_chart(
 }
 
 /// Each release against the one that it replaced; nothing without figures.
-pub(super) fn releases_section(overview: &v1::FleetOverview) -> Markup {
+pub(super) fn releases_section(overview: &v1::FleetOverview) -> Html {
     html! { @if !overview.releases.is_empty() {
         div.title { h2 { "Releases" } span.count { "of the last seven days, each against the one that it replaced" } }
         table.rows.reviews {
@@ -140,7 +132,7 @@ pub(super) fn releases_section(overview: &v1::FleetOverview) -> Markup {
     } }
 }
 
-fn review_row(review: &v1::ReleaseReview) -> Markup {
+fn review_row(review: &v1::ReleaseReview) -> Html {
     html! { tr {
         th scope="row" {
             @if let Some(own) = &review.figures { (release_link(&own.release)) }

@@ -1,6 +1,6 @@
 //! `/fleets` and `/fleets/<name>`: a service's status, live commit, figures, events, logs and instances.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
 use oast_proto::v1::diagnosis_server::Diagnosis as _;
@@ -161,7 +161,7 @@ fn fleet_page(
     overview: &v1::FleetOverview,
     hours: u32,
     rollouts: &[v1::Rollout],
-    acts: &Markup,
+    acts: &Html,
 ) -> PageContent {
     let about = html! {
         p.crumb { a href="/fleets" { "Fleets" } " / " (fleet.name) }
@@ -176,14 +176,14 @@ fn fleet_page(
         .with("releases", figures::releases_section(overview))
 }
 
-fn rollouts_section(rollouts: &[v1::Rollout]) -> Markup {
+fn rollouts_section(rollouts: &[v1::Rollout]) -> Html {
     html! {
         h2 { "Rollouts" }
         @if rollouts.is_empty() { p.empty { "None yet." } } @else { (rollout::rollout_table(rollouts)) }
     }
 }
 
-fn live_commit(overview: &v1::FleetOverview) -> Markup {
+fn live_commit(overview: &v1::FleetOverview) -> Html {
     html! { @if let Some(commit) = &overview.commit {
         dt { "Live" }
         dd {
@@ -197,7 +197,7 @@ fn live_commit(overview: &v1::FleetOverview) -> Markup {
 }
 
 /// A card has no overview.
-fn fleet_facts(fleet: &v1::Fleet, overview: Option<&v1::FleetOverview>) -> Markup {
+fn fleet_facts(fleet: &v1::Fleet, overview: Option<&v1::FleetOverview>) -> Html {
     let since = overview.and_then(|it| fleet.status_since_ms(it));
     // The rollout's state is shown only if it differs from the fleet's.
     let state = fleet.status.as_ref().map(|status| &status.state);
@@ -266,7 +266,7 @@ fn fleet_facts(fleet: &v1::Fleet, overview: Option<&v1::FleetOverview>) -> Marku
 }
 
 /// A fleet's card in a list of fleets.
-pub(super) fn fleet_card(fleet: &v1::Fleet) -> Markup {
+pub(super) fn fleet_card(fleet: &v1::Fleet) -> Html {
     html! {
         article.card {
             div.title {
@@ -281,7 +281,7 @@ pub(super) fn fleet_card(fleet: &v1::Fleet) -> Markup {
 }
 
 /// The grid with its summary, and the instances that have problems.
-pub(crate) fn instances_section(fleet: &v1::Fleet) -> Markup {
+pub(crate) fn instances_section(fleet: &v1::Fleet) -> Html {
     let fine = ["serving", "creating", "drained", "missing"];
     let troubled = fleet.instances.iter();
     let troubled =

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::v1;
 
 use crate::web::words;
@@ -31,7 +31,7 @@ pub(super) fn condition_symbol_and_label(instance: &v1::Instance) -> (&'static s
 }
 
 /// All instances, with a summary.
-pub(super) fn full_grid(fleet: &v1::Fleet) -> Markup {
+pub(super) fn full_grid(fleet: &v1::Fleet) -> Html {
     if !fleet.observed {
         return html! { p.empty { (unobserved_summary(fleet)) } };
     }
@@ -47,7 +47,7 @@ pub(super) fn full_grid(fleet: &v1::Fleet) -> Markup {
 }
 
 /// A few instances, and in a larger fleet first those that do not serve.
-pub(super) fn compact_grid(fleet: &v1::Fleet) -> Markup {
+pub(super) fn compact_grid(fleet: &v1::Fleet) -> Html {
     if !fleet.observed {
         return html! { p.legend { (unobserved_summary(fleet)) } };
     }
@@ -71,7 +71,7 @@ fn unobserved_summary(fleet: &v1::Fleet) -> String {
     format!("{instances}, current state unknown")
 }
 
-fn instance_square(fleet: &v1::Fleet, instance: &v1::Instance, is_link: bool) -> Markup {
+fn instance_square(fleet: &v1::Fleet, instance: &v1::Instance, is_link: bool) -> Html {
     let (mark, word) = condition_symbol_and_label(instance);
     let release = instance.release_name();
     let version = match release.as_str() {
@@ -179,7 +179,7 @@ mod tests {
             total: 6,
             ..v1::Fleet::default()
         };
-        for text in [full_grid(&fleet), compact_grid(&fleet)].map(Markup::into_string) {
+        for text in [full_grid(&fleet), compact_grid(&fleet)].map(Html::into_string) {
             assert!(
                 text.contains("6 instances, current state unknown"),
                 "{text}"

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_model::resource::HealthSpec;
 use oast_proto::v1;
 use oast_proto::v1::fleets_server::Fleets as _;
@@ -97,7 +97,7 @@ pub(crate) async fn load_page(
 }
 
 /// The fleet's health check, and the gates that the instance's newest batch measured on it.
-fn health_checks(spec: &HealthSpec, instance: &v1::Instance, rollouts: &[v1::Rollout]) -> Markup {
+fn health_checks(spec: &HealthSpec, instance: &v1::Instance, rollouts: &[v1::Rollout]) -> Html {
     let check = match (&spec.http, &spec.tcp, &spec.command) {
         (Some(http), ..) => match http.exact_status() {
             Some(status) => format!("GET {} returns {status}", http.path),
@@ -146,7 +146,7 @@ fn batches_of<'r>(
     batches
 }
 
-fn release_history(name: &str, rollouts: &[v1::Rollout]) -> Markup {
+fn release_history(name: &str, rollouts: &[v1::Rollout]) -> Html {
     let batches = batches_of(name, rollouts);
     html! { @if !batches.is_empty() {
         h2 { "Releases" }
@@ -163,7 +163,7 @@ fn release_history(name: &str, rollouts: &[v1::Rollout]) -> Markup {
 }
 
 /// The lines of the instance's predecessors, each under its release, and then its own.
-fn log_by_machine(log: &v1::FleetLogLines, problem: Option<&str>) -> Markup {
+fn log_by_machine(log: &v1::FleetLogLines, problem: Option<&str>) -> Html {
     let machines = log
         .lines
         .chunk_by(|one, next| (one.stored, &one.release) == (next.stored, &next.release));
@@ -194,7 +194,7 @@ fn instance_header(
     name: &str,
     instance: Option<&v1::Instance>,
     usage: Option<&v1::InstanceUsage>,
-) -> Markup {
+) -> Html {
     html! {
         p.crumb { a href="/fleets" { "Fleets" } " / " a href={ "/fleets/" (fleet.name) } { (fleet.name) } " / " (name) }
         div.title { h1 { (name) } @if instance.is_some_and(|one| one.modified) { (diagnosis::modified_tag()) } }

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_model::azure::AzureLogOptions;
 use oast_model::azure::queries::LogQuery;
 use oast_model::azure::rules::PORTALS;
@@ -30,7 +30,7 @@ pub(crate) fn azure_log_options(api: &ApiService, fleet: &v1::Fleet) -> Option<A
 }
 
 /// The links of a fleet, and the instances whose agent has failed.
-pub(super) fn of_fleet(options: &AzureLogOptions, fleet: &v1::Fleet) -> Markup {
+pub(super) fn of_fleet(options: &AzureLogOptions, fleet: &v1::Fleet) -> Html {
     let failed = || {
         fleet
             .instances
@@ -73,7 +73,7 @@ pub(super) fn of_fleet(options: &AzureLogOptions, fleet: &v1::Fleet) -> Markup {
 }
 
 /// The links of a rollout. Their queries look back to an hour before it began.
-pub(crate) fn of_rollout(options: &AzureLogOptions, rollout: &v1::Rollout, now_ms: u64) -> Markup {
+pub(crate) fn of_rollout(options: &AzureLogOptions, rollout: &v1::Rollout, now_ms: u64) -> Html {
     let hours = (now_ms.saturating_sub(rollout.began_at_ms) / HOUR_MS + 2).to_string();
     let timeline = LogQuery::ROLLOUT_TIMELINE.with(&[("Rollout", &rollout.id), ("Hours", &hours)]);
     html! {
@@ -84,12 +84,12 @@ pub(crate) fn of_rollout(options: &AzureLogOptions, rollout: &v1::Rollout, now_m
     }
 }
 
-fn errors_by_version(options: &AzureLogOptions, fleet: &str, hours: &str) -> Markup {
+fn errors_by_version(options: &AzureLogOptions, fleet: &str, hours: &str) -> Html {
     let query = LogQuery::ERRORS_BY_VERSION.with(&[("Fleet", fleet), ("Hours", hours)]);
     portal_link(options, "Errors by version", &query)
 }
 
-fn portal_link(options: &AzureLogOptions, label: &str, query: &str) -> Markup {
+fn portal_link(options: &AzureLogOptions, label: &str, query: &str) -> Html {
     html! { a href=(portal_url(options, query)) rel="noreferrer" { (label) } }
 }
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_daemon::clock::with_timeout;
 use oast_proto::v1;
 use oast_proto::v1::diagnosis_server::Diagnosis as _;
@@ -66,14 +66,14 @@ pub(crate) async fn load_page(
 }
 
 /// The part of a fleet's page that leads to its lines.
-pub(super) fn logs_section(fleet: &v1::Fleet) -> Markup {
+pub(super) fn logs_section(fleet: &v1::Fleet) -> Html {
     html! {
         div.title { h2 { "Logs" } (search_form(&fleet.name, "")) }
         p { a href={ "/fleets/" (fleet.name) "?logs=" } data-embed[fleet.total <= EMBEDDED_MAX] { "Show the newest lines" } }
     }
 }
 
-fn search_form(fleet: &str, search: &str) -> Markup {
+fn search_form(fleet: &str, search: &str) -> Html {
     html! {
         form.filters action={ "/fleets/" (fleet) } {
             input type="search" name="logs" value=(search) aria-label="Search the logs" placeholder="Text" maxlength="200";

@@ -1,12 +1,12 @@
 //! The size of an autoscaled fleet, its reason and its recent changes.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::v1;
 
 use crate::web::words;
 
 /// Empty for a fleet without `scale`.
-pub(super) fn scaling_section(fleet: &v1::Fleet) -> Markup {
+pub(super) fn scaling_section(fleet: &v1::Fleet) -> Html {
     html! {
         @if let Some(scaling) = &fleet.scaling {
             h2 { "Autoscaling" }

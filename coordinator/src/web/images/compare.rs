@@ -1,6 +1,6 @@
 //! `/compare`: the commits, settings, packages and files that differ between two releases.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::v1::insights_server::Insights;
 use oast_proto::{release, v1};
 use serde::Deserialize;
@@ -70,7 +70,7 @@ fn is_mistake(status: &Status) -> bool {
     )
 }
 
-fn choice_form(request: &v1::CompareReleasesRequest) -> Markup {
+fn choice_form(request: &v1::CompareReleasesRequest) -> Html {
     let fields = [
         ("From", "from", &request.from),
         ("To", "to", &request.to),
@@ -88,7 +88,7 @@ fn choice_form(request: &v1::CompareReleasesRequest) -> Markup {
     }
 }
 
-fn release_cards(comparison: &v1::ReleaseComparison) -> Markup {
+fn release_cards(comparison: &v1::ReleaseComparison) -> Html {
     html! {
         div.cards { @for (label, side) in [("From", &comparison.from), ("To", &comparison.to)] {
             @if let Some(side) = side { div.card {
@@ -105,7 +105,7 @@ fn release_cards(comparison: &v1::ReleaseComparison) -> Markup {
     }
 }
 
-fn commit_section(comparison: &v1::ReleaseComparison) -> Markup {
+fn commit_section(comparison: &v1::ReleaseComparison) -> Html {
     html! {
         h2 { "Commits" @if let Some(range) = &comparison.commits { " " span.count { (range.heading_counts()) } } }
         @match &comparison.commits {
@@ -116,14 +116,14 @@ fn commit_section(comparison: &v1::ReleaseComparison) -> Markup {
 }
 
 /// A part's heading, and its note or the statement that nothing differs.
-fn section_heading(title: &str, count: usize, note: &str) -> Markup {
+fn section_heading(title: &str, count: usize, note: &str) -> Html {
     html! {
         h2 { (title) @if count > 0 { " " span.count { (words::format_count(count, "change")) } } }
         @if !note.is_empty() { p.quiet { (note) } } @else if count == 0 { p.quiet { "No changes." } }
     }
 }
 
-fn setting_section(comparison: &v1::ReleaseComparison) -> Markup {
+fn setting_section(comparison: &v1::ReleaseComparison) -> Html {
     let settings = &comparison.setting_values;
     html! {
         (section_heading("Settings", settings.len(), &comparison.settings_note))
@@ -131,7 +131,7 @@ fn setting_section(comparison: &v1::ReleaseComparison) -> Markup {
     }
 }
 
-fn package_section(comparison: &v1::ReleaseComparison) -> Markup {
+fn package_section(comparison: &v1::ReleaseComparison) -> Html {
     let (packages, count) = (&comparison.packages, comparison.package_count as usize);
     html! {
         (section_heading("Packages", count, &comparison.packages_note))
@@ -149,7 +149,7 @@ fn package_section(comparison: &v1::ReleaseComparison) -> Markup {
     }
 }
 
-fn file_section(comparison: &v1::ReleaseComparison) -> Markup {
+fn file_section(comparison: &v1::ReleaseComparison) -> Html {
     let (files, count) = (&comparison.files, comparison.file_count as usize);
     let is_partial = count > files.len() || !comparison.files_note.is_empty();
     html! {
@@ -167,7 +167,7 @@ fn file_section(comparison: &v1::ReleaseComparison) -> Markup {
     }
 }
 
-fn change_label(change: &str) -> Markup {
+fn change_label(change: &str) -> Html {
     let (sign, class) = match change {
         "added" => ("+", "good"),
         "removed" => ("−", "bad"),

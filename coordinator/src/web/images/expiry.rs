@@ -1,6 +1,6 @@
 //! The parts of the image pages that show what expires, and what is still in a gallery.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::v1;
 use oast_proto::v1::images_server::Images;
 
@@ -25,7 +25,7 @@ pub(super) async fn load_expiry(
         .unwrap_or_default()
 }
 
-pub(super) fn expiry_section(expiry: &v1::Expiry) -> Markup {
+pub(super) fn expiry_section(expiry: &v1::Expiry) -> Html {
     html! {
         @if expiry.keep > 0 {
             h2 { "Expiry" }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::v1;
 use oast_proto::v1::images_server::Images;
 use tonic::{Code, Status};
@@ -58,7 +58,7 @@ pub(super) fn count_running_instances(fleets: &[v1::Fleet]) -> RunningCounts {
 }
 
 /// The fleets that run a version, as links.
-pub(super) fn runs_on(running: &RunningCounts, version: &str) -> Markup {
+pub(super) fn runs_on(running: &RunningCounts, version: &str) -> Html {
     html! {
         @for (place, (fleet, count)) in running.get(version).into_iter().flatten().enumerate() {
             @if place > 0 { ", " }
@@ -80,7 +80,7 @@ pub(crate) async fn load_all(
         .with("expiry", expiry::expiry_section(&removals)))
 }
 
-fn image_table(images: &[v1::Image], running: &RunningCounts, list: &ListQuery) -> Markup {
+fn image_table(images: &[v1::Image], running: &RunningCounts, list: &ListQuery) -> Html {
     let page = list.select(images, TABLE_ROWS, |image| {
         format!("{} {}", image.team, image.name)
     });
@@ -108,7 +108,7 @@ fn image_table(images: &[v1::Image], running: &RunningCounts, list: &ListQuery) 
     }
 }
 
-fn channel_tags(image: &v1::Image) -> Markup {
+fn channel_tags(image: &v1::Image) -> Html {
     let mut channels: Vec<_> = image.channels.iter().collect();
     channels.sort();
     html! { @for (channel, number) in channels {
@@ -117,7 +117,7 @@ fn channel_tags(image: &v1::Image) -> Markup {
 }
 
 /// An image's base: another of the farm's images, or an external one.
-pub(super) fn base_image_label(base: &str) -> Markup {
+pub(super) fn base_image_label(base: &str) -> Html {
     html! { @if base.contains(':') && !base.contains('/') { (words::version_link(base)) } @else { (base) } }
 }
 

@@ -1,6 +1,6 @@
 //! The parts of an image's page that show who may use it, and which fleets do.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::v1;
 use oast_proto::v1::images_server::Images;
 
@@ -9,7 +9,7 @@ use crate::web::teams::visitor::PageVisitor;
 use crate::web::words;
 
 /// Says how an image is shared; empty if it is not.
-pub(super) fn sharing_tag(image: &v1::Image) -> Markup {
+pub(super) fn sharing_tag(image: &v1::Image) -> Html {
     html! {
         @if image.read_only { span.tag { "shared, read-only" } }
         @else if image.shared_with_all { span.tag { "shared with all teams" } }
@@ -33,7 +33,7 @@ pub(super) async fn load_image_usage(
 }
 
 /// Only the fleets in `visible` have a page that the visitor can open.
-pub(super) fn image_usage_section(usage: &v1::ImageUsage, visible: &[v1::Fleet]) -> Markup {
+pub(super) fn image_usage_section(usage: &v1::ImageUsage, visible: &[v1::Fleet]) -> Html {
     html! {
     @if !usage.fleets.is_empty() || !usage.unseen.is_empty() { h2 { "Fleets that use it" } }
     @if !usage.unseen.is_empty() {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::v1;
 use oast_proto::v1::export_chunk::Content;
 use oast_proto::v1::images_server::Images;
@@ -117,7 +117,7 @@ fn version_header(
     number: u32,
     version: &v1::ImageVersion,
     running: &RunningCounts,
-) -> Markup {
+) -> Html {
     let on = image::runs_on(running, &version.version).into_string();
     html! {
         p.crumb { a href="/images" { "Images" } " / " a href={ "/images/" (name) } { (name) } " / " (number) }
@@ -132,7 +132,7 @@ fn version_header(
             p.problem { (words::render_message(&version.missing_replica)) }
         }
         dl.facts {
-            dt { "Runs in" } dd { @if on.is_empty() { "no fleet" } @else { (maud::PreEscaped(on)) } }
+            dt { "Runs in" } dd { @if on.is_empty() { "no fleet" } @else { (Html::from_already_escaped(on)) } }
             dt { "Channels" } dd { @if version.channels.is_empty() { "none" } @for channel in &version.channels { span.tag { (channel) } " " } }
             dt { "Base image" } dd { (image::base_image_label(&version.base)) }
             @if !version.parents.is_empty() {
@@ -193,7 +193,7 @@ fn changes_section(
     number: u32,
     version: &v1::ImageVersion,
     other: Option<&v1::ImageVersion>,
-) -> Markup {
+) -> Html {
     let Some(other) = other else {
         return html! { h2 { "What changed" } p.empty { "There is no earlier version." } };
     };
@@ -228,7 +228,7 @@ fn changes_section(
     }
 }
 
-fn package_table(version: &v1::ImageVersion) -> Markup {
+fn package_table(version: &v1::ImageVersion) -> Html {
     html! {
         details {
             summary { h2 { (words::format_count(version.packages.len(), "package")) } }

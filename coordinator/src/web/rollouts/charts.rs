@@ -1,6 +1,6 @@
 //! A gate as small bar charts: the old release against the new one, with the gate's limits.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::fleet_overview::format_quantity;
 use oast_proto::v1;
 
@@ -9,7 +9,7 @@ use crate::web::words;
 /// The scale ends this far beyond the highest value, so that a limit is never at its edge.
 const HEADROOM: f64 = 1.1;
 
-pub(super) fn gate_chart(chart: &v1::GateChart) -> Markup {
+pub(super) fn gate_chart(chart: &v1::GateChart) -> Html {
     html! {
         div.gate {
             div.title {
@@ -25,7 +25,7 @@ pub(super) fn gate_chart(chart: &v1::GateChart) -> Markup {
     }
 }
 
-fn bar_chart(figure: &v1::GateFigure) -> Markup {
+fn bar_chart(figure: &v1::GateFigure) -> Html {
     let new = figure.new_value;
     let values = [figure.old_value, Some(new), figure.min, figure.max];
     let low = values.into_iter().flatten().fold(0.0, f64::min);

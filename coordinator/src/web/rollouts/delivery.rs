@@ -1,6 +1,6 @@
 //! `/delivery`: how often, how fast and how safely changes reach each fleet.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::v1;
 use oast_proto::v1::insights_server::Insights;
 use serde::Deserialize;
@@ -41,7 +41,7 @@ pub(crate) async fn load_page(
     Ok(PageContent::new("Delivery metrics", "/fleets").with("delivery", table))
 }
 
-fn metrics_table(metrics: &v1::DeliveryMetrics, list: &ListQuery) -> Markup {
+fn metrics_table(metrics: &v1::DeliveryMetrics, list: &ListQuery) -> Html {
     let page = list.select(&metrics.fleets, TABLE_ROWS, |fleet| {
         format!("{} {}", fleet.team, fleet.fleet)
     });

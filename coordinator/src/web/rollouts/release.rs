@@ -1,7 +1,7 @@
 //! The parts of a rollout's page that inform a decision: its track, its changes, its gates, and the
 //! bar with Approve and Reject.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
 
@@ -17,13 +17,13 @@ pub(crate) fn needs_approval(rollout: &v1::Rollout) -> bool {
 }
 
 /// The link to the page on which a rollout is approved; nothing unless it waits for that.
-pub(crate) fn review_link(rollout: &v1::Rollout) -> Markup {
+pub(crate) fn review_link(rollout: &v1::Rollout) -> Html {
     html! { @if rollout.waiting.as_ref().is_some_and(|wait| wait.kind == "approval") {
         a.main href={ "/rollouts/" (rollout.id) } { "Review " (rollout.fleet) }
     } }
 }
 
-pub(super) fn progress_track(stops: &[v1::TrackStop]) -> Markup {
+pub(super) fn progress_track(stops: &[v1::TrackStop]) -> Html {
     html! {
         h2.unseen { "Progress" }
         ol.track { @for stop in stops {
@@ -45,7 +45,7 @@ pub(super) fn progress_track(stops: &[v1::TrackStop]) -> Markup {
 }
 
 /// The commits and settings beside the gates.
-pub(super) fn review_section(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> Markup {
+pub(super) fn review_section(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> Html {
     html! {
         div.split {
             div.card #changes { (changes_section(rollout, overview)) }
@@ -56,7 +56,7 @@ pub(super) fn review_section(rollout: &v1::Rollout, overview: &v1::RolloutOvervi
     }
 }
 
-fn changes_section(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> Markup {
+fn changes_section(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> Html {
     let is_first = rollout.from.is_empty();
     let settings = if overview.settings.is_empty() {
         &rollout.settings
@@ -103,7 +103,7 @@ pub(super) fn decision_bar(
     visitor: &PageVisitor,
     rollout: &v1::Rollout,
     overview: &v1::RolloutOverview,
-) -> Markup {
+) -> Html {
     if !needs_approval(rollout) {
         return html! {};
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_ledger::state::FleetRecord;
 use oast_model::fleet::VersionRef;
 use oast_model::principal::AccessVerb;
@@ -33,7 +33,7 @@ struct RollbackChoice {
 }
 
 /// The button with its dialog; nothing if the visitor cannot roll the fleet back.
-pub(crate) async fn rollback_dialog(visitor: &PageVisitor, fleet: &v1::Fleet) -> Markup {
+pub(crate) async fn rollback_dialog(visitor: &PageVisitor, fleet: &v1::Fleet) -> Html {
     let view = visitor.api.farm.view();
     let record = view.fleets().get(fleet.name.as_str());
     let Some(record) = record.filter(|_| visitor.may(AccessVerb::Rollout, &fleet.team)) else {
@@ -92,7 +92,7 @@ async fn load_choice(
 }
 
 /// The first choice is selected. The style sheet shows the commits of only the selected one.
-fn choice_fields(fleet: &v1::Fleet, choices: &[RollbackChoice]) -> Markup {
+fn choice_fields(fleet: &v1::Fleet, choices: &[RollbackChoice]) -> Html {
     html! {
         fieldset {
             legend {
@@ -147,7 +147,7 @@ fn rough_span(time: Duration) -> String {
 }
 
 /// Who rolled a fleet back and why, if its newest rollout is such a rollback.
-pub(crate) fn rollback_banner(newest: Option<&v1::Rollout>) -> Markup {
+pub(crate) fn rollback_banner(newest: Option<&v1::Rollout>) -> Html {
     let rollback = newest.filter(|rollout| rollout.phase != "failed");
     let rollback = rollback.filter(|rollout| !rollout.rollback_details.is_empty());
     html! { @if let Some(rollout) = rollback {

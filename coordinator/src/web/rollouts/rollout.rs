@@ -1,6 +1,6 @@
 //! `/rollouts` and `/rollouts/<id>`: the release that a rollout deploys, its batches, and its fleet.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
 use oast_proto::v1::fleets_server::Fleets;
@@ -136,7 +136,7 @@ pub(crate) async fn load_page(
 }
 
 /// The actions that the visitor may take on a rollout, other than approving and rejecting it.
-pub(crate) fn action_buttons(visitor: &PageVisitor, rollout: &v1::Rollout) -> Markup {
+pub(crate) fn action_buttons(visitor: &PageVisitor, rollout: &v1::Rollout) -> Html {
     let may = !rollout.ended && visitor.may(AccessVerb::Rollout, &rollout.team);
     html! {
         @if may {
@@ -180,7 +180,7 @@ fn rollout_page(
     rollout: &v1::Rollout,
     overview: &v1::RolloutOverview,
     fleet: Option<v1::Fleet>,
-    acts: &Markup,
+    acts: &Html,
 ) -> PageContent {
     let (mark, _) = words::progress_mark(rollout.status.as_ref(), &rollout.phase);
     let title = format!("{mark} {} to {}", rollout.fleet, rollout.new_release());
@@ -217,7 +217,7 @@ fn rollout_title(rollout: &v1::Rollout, overview: &v1::RolloutOverview) -> Strin
     }
 }
 
-fn rollout_header(rollout: &v1::Rollout, overview: &v1::RolloutOverview, acts: &Markup) -> Markup {
+fn rollout_header(rollout: &v1::Rollout, overview: &v1::RolloutOverview, acts: &Html) -> Html {
     html! {
         p.crumb { a href="/rollouts" { "Rollouts" } " / " (rollout.id) }
         div.title { h1 { (rollout_title(rollout, overview)) } div.acts { (acts) } }
@@ -269,7 +269,7 @@ fn rollout_header(rollout: &v1::Rollout, overview: &v1::RolloutOverview, acts: &
 }
 
 /// What it waits for, with the command that unblocks it.
-fn waiting_notice(waiting: &v1::Waiting) -> Markup {
+fn waiting_notice(waiting: &v1::Waiting) -> Html {
     html! {
         p.note {
             "◷ " (words::render_message(&waiting.text))
@@ -279,7 +279,7 @@ fn waiting_notice(waiting: &v1::Waiting) -> Markup {
     }
 }
 
-fn batches_section(rollout: &v1::Rollout) -> Markup {
+fn batches_section(rollout: &v1::Rollout) -> Html {
     html! {
         h2 { "Batches" }
         @if rollout.batches.is_empty() { p.empty { "None have started." } }
@@ -289,7 +289,7 @@ fn batches_section(rollout: &v1::Rollout) -> Markup {
     }
 }
 
-fn batch_item(number: usize, batch: &v1::Batch, rollout: &v1::Rollout) -> Markup {
+fn batch_item(number: usize, batch: &v1::Batch, rollout: &v1::Rollout) -> Html {
     let (revision, gates) = (rollout.batch_revision(batch), &rollout.gates);
     let gate = |reading: &v1::GateReading| {
         let gate_spec = gates.get(usize::try_from(reading.gate).unwrap_or(usize::MAX));
@@ -326,7 +326,7 @@ fn batch_item(number: usize, batch: &v1::Batch, rollout: &v1::Rollout) -> Markup
 }
 
 /// Rollouts as rows.
-pub(crate) fn rollout_table(rollouts: &[v1::Rollout]) -> Markup {
+pub(crate) fn rollout_table(rollouts: &[v1::Rollout]) -> Html {
     html! {
         table.rows {
             thead { tr {
@@ -420,7 +420,7 @@ mod tests {
             rollout_header(&rollout, &v1::RolloutOverview::default(), &html! {}),
             rollout_table(std::slice::from_ref(&rollout)),
         ];
-        for text in shown.map(Markup::into_string) {
+        for text in shown.map(Html::into_string) {
             assert!(text.contains("awaiting approval"), "{text}");
             assert!(!text.contains(" rolling"), "{text}");
         }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use maud::{Markup, PreEscaped};
+use maud::Html;
 use oast_model::terminal::{self, LinePiece};
 
 /// The style of a span of text.
@@ -18,7 +18,7 @@ struct TextStyle {
 }
 
 /// Renders a line with its colours.
-pub(crate) fn render_coloured_line(text: &[u8]) -> Markup {
+pub(crate) fn render_coloured_line(text: &[u8]) -> Html {
     let text = String::from_utf8_lossy(text);
     let mut out = String::with_capacity(text.len() + 16);
     for_each_span(&text, |look, part| {
@@ -39,7 +39,7 @@ pub(crate) fn render_coloured_line(text: &[u8]) -> Markup {
             out.push_str("</span>");
         }
     });
-    PreEscaped(out)
+    Html::from_already_escaped(out)
 }
 
 /// The line without its colours.

@@ -17,7 +17,7 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Path, Query, State};
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_model::ids::{ExecutionId, RolloutId};
 use oast_proto::v1;
 use oast_proto::v1::fleets_server::Fleets;
@@ -211,7 +211,7 @@ pub(crate) async fn last_lines(api: &ApiService, visitor: &PageVisitor, id: &str
 }
 
 /// The log section of a page. It works without the script, which takes it over if available.
-pub(crate) fn log_section(id: &str, lines: &LogExcerpt) -> Markup {
+pub(crate) fn log_section(id: &str, lines: &LogExcerpt) -> Html {
     html! {
         div.tools {
             h2 { "Log" }
@@ -239,7 +239,7 @@ pub(crate) fn log_section(id: &str, lines: &LogExcerpt) -> Markup {
 }
 
 /// Renders one line in the same way as the script.
-fn render_log_line(line: &v1::LogLine) -> Markup {
+fn render_log_line(line: &v1::LogLine) -> Html {
     html! { p.(line.stream) { i { (words::format_time_of_day(line.at_ms)) } span { (ansi::render_coloured_line(&line.text)) } } }
 }
 

@@ -3,7 +3,7 @@
 mod chart;
 pub(crate) mod start;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::v1;
 use oast_proto::v1::insights_server::Insights;
 use oast_proto::v1::runs_server::Runs;
@@ -73,7 +73,7 @@ pub(crate) async fn load_page(
         .with("history", run_table(&pipeline, &history)))
 }
 
-fn pipeline_tables(pipelines: &[v1::Pipeline], list: &ListQuery) -> Markup {
+fn pipeline_tables(pipelines: &[v1::Pipeline], list: &ListQuery) -> Html {
     let page = list.select(pipelines, TABLE_ROWS, |pipeline| {
         format!("{} {}", pipeline.team, pipeline.name)
     });
@@ -116,7 +116,7 @@ fn branch_label(branch: &str) -> &str {
     if branch.is_empty() { "Uploads" } else { branch }
 }
 
-fn branch_tabs(pipeline: &v1::Pipeline, selected: &str) -> Markup {
+fn branch_tabs(pipeline: &v1::Pipeline, selected: &str) -> Html {
     let is_listed = pipeline.branches.iter().any(|one| one.branch == selected);
     html! {
         ul.branch-tabs aria-label="Branches" {
@@ -132,7 +132,7 @@ fn branch_tabs(pipeline: &v1::Pipeline, selected: &str) -> Markup {
     }
 }
 
-fn durations_section(history: &v1::PipelineHistory) -> Markup {
+fn durations_section(history: &v1::PipelineHistory) -> Html {
     let builds = history.runs.iter().filter(|run| run.built).count();
     html! {
         h2 { "Duration" }
@@ -154,7 +154,7 @@ fn durations_section(history: &v1::PipelineHistory) -> Markup {
     }
 }
 
-fn step_table(steps: &[v1::StepStatistics]) -> Markup {
+fn step_table(steps: &[v1::StepStatistics]) -> Html {
     html! {
         @if !steps.is_empty() {
             h2 { "Steps" }
@@ -173,7 +173,7 @@ fn step_table(steps: &[v1::StepStatistics]) -> Markup {
     }
 }
 
-fn run_table(pipeline: &v1::Pipeline, history: &v1::PipelineHistory) -> Markup {
+fn run_table(pipeline: &v1::Pipeline, history: &v1::PipelineHistory) -> Html {
     let filter = [
         ("team", pipeline.team.as_str()),
         ("pipeline", pipeline.name.as_str()),
@@ -193,7 +193,7 @@ fn run_table(pipeline: &v1::Pipeline, history: &v1::PipelineHistory) -> Markup {
     }
 }
 
-fn run_row(timed: &v1::TimedRun, run: &v1::Run) -> Markup {
+fn run_row(timed: &v1::TimedRun, run: &v1::Run) -> Html {
     html! {
         tr {
             td { (run_list::run_status_label(run)) }

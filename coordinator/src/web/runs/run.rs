@@ -1,6 +1,6 @@
 //! `/runs/<id>`: a run's task graph, step timeline and log.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
 use oast_proto::v1::fleets_server::Fleets;
@@ -68,7 +68,7 @@ pub(crate) async fn load_page(
     Ok(page.with_still("log", log::log_section(&run.id, &lines)))
 }
 
-fn run_page(run: &v1::Run, rollouts: &[v1::Rollout], now: u64, acts: &Markup) -> PageContent {
+fn run_page(run: &v1::Run, rollouts: &[v1::Rollout], now: u64, acts: &Html) -> PageContent {
     let (mark, _) = words::progress_mark(run.status.as_ref(), &run.phase);
     PageContent::new(format!("{mark} {}", run_list::run_title(run)), "/runs")
         .with("about", run_header(run, acts))
@@ -76,7 +76,7 @@ fn run_page(run: &v1::Run, rollouts: &[v1::Rollout], now: u64, acts: &Markup) ->
         .with("steps", waterfall::waterfall_chart(run, rollouts, now))
 }
 
-fn run_header(run: &v1::Run, acts: &Markup) -> Markup {
+fn run_header(run: &v1::Run, acts: &Html) -> Html {
     html! {
         p.crumb { a href="/runs" { "Runs" } " / " (run.id) }
         div.title { h1 { (run_list::run_title(run)) } div.acts { (acts) } }
@@ -112,7 +112,7 @@ fn run_header(run: &v1::Run, acts: &Markup) -> Markup {
     }
 }
 
-fn input_list(run: &v1::Run) -> Markup {
+fn input_list(run: &v1::Run) -> Html {
     let mut inputs: Vec<(&String, &String)> = run.inputs.iter().collect();
     inputs.sort_unstable();
     html! { @if !inputs.is_empty() {
@@ -123,7 +123,7 @@ fn input_list(run: &v1::Run) -> Markup {
     } }
 }
 
-fn pull_request(pull: &v1::RunPullRequest) -> Markup {
+fn pull_request(pull: &v1::RunPullRequest) -> Html {
     let title = format!("#{} {}", pull.number, pull.title);
     let is_web = ["https://", "http://"]
         .iter()
@@ -172,7 +172,7 @@ pub(crate) fn current_activity(run: &v1::Run) -> String {
 }
 
 /// Draws the tasks in dependency order. Tasks in the same column run in parallel.
-fn task_graph(run: &v1::Run, rollouts: &[v1::Rollout]) -> Markup {
+fn task_graph(run: &v1::Run, rollouts: &[v1::Rollout]) -> Html {
     html! {
         h2.unseen { "Tasks" }
         ol.graph {
@@ -199,7 +199,7 @@ fn task_graph(run: &v1::Run, rollouts: &[v1::Rollout]) -> Markup {
     }
 }
 
-fn fleet_node(fleet: &v1::RunFleet, rollouts: &[v1::Rollout]) -> Markup {
+fn fleet_node(fleet: &v1::RunFleet, rollouts: &[v1::Rollout]) -> Html {
     if let Some(rollout) = rollouts.iter().find(|rollout| rollout.id == fleet.rollout) {
         return rollout_node(rollout);
     }
@@ -211,7 +211,7 @@ fn fleet_node(fleet: &v1::RunFleet, rollouts: &[v1::Rollout]) -> Markup {
     }
 }
 
-fn rollout_node(rollout: &v1::Rollout) -> Markup {
+fn rollout_node(rollout: &v1::Rollout) -> Html {
     html! {
         a.node.(words::progress_mark(rollout.status.as_ref(), &rollout.phase).1) href={ "/rollouts/" (rollout.id) } {
             b { (rollout.fleet) }
@@ -221,7 +221,7 @@ fn rollout_node(rollout: &v1::Rollout) -> Markup {
     }
 }
 
-fn task_node(task: &v1::Task) -> Markup {
+fn task_node(task: &v1::Task) -> Html {
     let (_, class) = words::phase_symbol_and_class(&task.phase);
     // As the timeline numbers them: the first base is step 0.
     let own = task.steps.get(1..).unwrap_or_default();

@@ -1,6 +1,6 @@
 //! `/runs`: every run, newest first, by team, pipeline, branch and phase.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_model::reason::released;
 use oast_proto::v1;
 use oast_proto::v1::runs_server::Runs;
@@ -91,12 +91,12 @@ fn run_list_page(query: &RunQuery, response: &v1::ListRunsResponse) -> PageConte
 }
 
 /// A text field of a filter form. Its parameter is the label in lower case.
-pub(crate) fn filter_text_field(label: &str, value: &str) -> Markup {
+pub(crate) fn filter_text_field(label: &str, value: &str) -> Html {
     html! { label { span { (label) } input name=(label.to_ascii_lowercase()) value=(value) autocomplete="off" spellcheck="false"; } }
 }
 
 /// A phase selector of a filter form. Its parameter is the label in lower case.
-pub(crate) fn filter_select(label: &str, value: &str, of: &[&str]) -> Markup {
+pub(crate) fn filter_select(label: &str, value: &str, of: &[&str]) -> Html {
     html! {
         label { span { (label) }
             select name=(label.to_ascii_lowercase()) {
@@ -138,7 +138,7 @@ fn append_percent_encoded(value: &str, out: &mut String) {
     }
 }
 
-fn run_table(runs: &[v1::Run]) -> Markup {
+fn run_table(runs: &[v1::Run]) -> Html {
     html! {
         table.rows {
             thead { tr {
@@ -163,7 +163,7 @@ fn run_table(runs: &[v1::Run]) -> Markup {
 }
 
 /// A run's status.
-pub(crate) fn run_status_label(run: &v1::Run) -> Markup {
+pub(crate) fn run_status_label(run: &v1::Run) -> Html {
     run.status
         .as_ref()
         .map_or_else(|| words::phase_label(&run.phase), words::status_label)

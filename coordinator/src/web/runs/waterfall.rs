@@ -1,6 +1,6 @@
 //! A waterfall chart of a run's tasks and steps.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_model::{excerpt, terminal};
 use oast_proto::v1;
 
@@ -33,7 +33,7 @@ struct WaterfallRow<'r> {
     bars: Vec<WaterfallBar>,
 }
 
-pub(super) fn waterfall_chart(run: &v1::Run, rollouts: &[v1::Rollout], now: u64) -> Markup {
+pub(super) fn waterfall_chart(run: &v1::Run, rollouts: &[v1::Rollout], now: u64) -> Html {
     let end = if run.ended { run.ended_at_ms } else { now };
     let axis = (run.started_at_ms, end.max(run.started_at_ms + 1));
     let mut rows = Vec::new();
@@ -66,7 +66,7 @@ pub(super) fn waterfall_chart(run: &v1::Run, rollouts: &[v1::Rollout], now: u64)
     }
 }
 
-fn render_row(row: &WaterfallRow<'_>, axis: (u64, u64)) -> Markup {
+fn render_row(row: &WaterfallRow<'_>, axis: (u64, u64)) -> Html {
     let (mark, class) = words::phase_symbol_and_class(row.phase);
     html! {
         tr.step[row.step] id=[(!row.step).then_some(&row.id)] {
@@ -225,7 +225,7 @@ fn step_bar(task: &v1::Task, place: usize, end: u64) -> (Option<WaterfallBar>, O
     }
     let attempt = task.attempts.iter().find(|one| one.token == step.token);
     let Some(attempt) = attempt else {
-        return (None, Some(step.took_ms).filter(|_| !step.cached));
+        return (None, (!step.cached).then_some(step.took_ms));
     };
     let before = task.steps[..place]
         .iter()
@@ -243,7 +243,7 @@ fn step_bar(task: &v1::Task, place: usize, end: u64) -> (Option<WaterfallBar>, O
             false => words::phase_symbol_and_class(&step.phase).1,
         },
     };
-    (Some(bar), Some(took).filter(|_| !step.cached))
+    (Some(bar), (!step.cached).then_some(took))
 }
 
 fn rollout_row(rollout: &v1::Rollout, end: u64) -> WaterfallRow<'_> {

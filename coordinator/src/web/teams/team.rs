@@ -1,6 +1,6 @@
 //! `/teams` and `/teams/NAME`: a team's members and, for its administrators, its tokens.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
 use oast_proto::v1::operator_server::Operator;
@@ -79,7 +79,7 @@ pub(crate) async fn load_page(
     Ok(page.with("tokens", tokens_section(&own)))
 }
 
-fn members_section(team: &str, members: &[v1::TeamMember]) -> Markup {
+fn members_section(team: &str, members: &[v1::TeamMember]) -> Html {
     html! {
         h1 { "Team " (team) }
         h2 { "Members" }
@@ -98,7 +98,7 @@ fn members_section(team: &str, members: &[v1::TeamMember]) -> Markup {
     }
 }
 
-fn tokens_section(tokens: &[v1::AccessToken]) -> Markup {
+fn tokens_section(tokens: &[v1::AccessToken]) -> Html {
     html! {
         h2 { "Tokens" }
         @if tokens.is_empty() {

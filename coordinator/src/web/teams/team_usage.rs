@@ -1,6 +1,6 @@
 //! `/usage`: what the visitor's teams have used in recent months, and their quotas.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::v1;
 use oast_proto::v1::resources_server::Resources;
 use tonic::{Code, Status};
@@ -35,7 +35,7 @@ pub(crate) async fn load_page(
     Ok(PageContent::new("Usage", "/usage").with("usage", content))
 }
 
-fn usage_report(response: &v1::ListUsageResponse, list: &ListQuery) -> Markup {
+fn usage_report(response: &v1::ListUsageResponse, list: &ListQuery) -> Html {
     let mut teams: Vec<&str> = response.usage.iter().map(|row| &*row.team).collect();
     teams.extend(response.quotas.iter().map(|quota| &*quota.team));
     teams.sort_unstable();

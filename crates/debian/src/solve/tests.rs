@@ -219,7 +219,7 @@ fn generated_versions_are_ordered_as_dpkg_orders_them() {
         }
         versions.push(version);
     }
-    for pair in versions.chunks_exact(2) {
+    for pair in versions.as_chunks::<2>().0 {
         for (relation, word) in [
             (VersionRelation::Less, "lt"),
             (VersionRelation::Equal, "eq"),

@@ -6,6 +6,10 @@
 //! so when they are left out. `cargo test -p oast-worker --test base [NAME]`.
 
 #![expect(
+    clippy::result_large_err,
+    reason = "tests match on the error of the library"
+)]
+#![expect(
     clippy::disallowed_methods,
     clippy::unwrap_used,
     reason = "a test may panic; its server's threads end with the process"

@@ -396,7 +396,7 @@ fn read_table(file: &DiskSource, len: u64) -> PartitionTable {
     if file.fill(&mut sector, 0).is_err() || sector[510..] != [0x55, 0xaa] {
         return PartitionTable::None { why };
     }
-    let rows = sector[446..510].chunks_exact(16);
+    let rows = sector[446..510].as_chunks::<16>().0.iter();
     let mut partitions = Vec::new();
     for row in rows.filter(|row| row[4] != 0) {
         let number = |at: usize| {

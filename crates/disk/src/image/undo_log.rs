@@ -43,7 +43,7 @@ pub(super) fn read_undo_log(undo: &File, mut layer_undo: LayerUndo) -> Option<La
             return None;
         }
         place += 1;
-        let keys = block.chunks_exact(KEY_BYTES).skip(1);
+        let keys = block.as_chunks::<KEY_BYTES>().0.iter().skip(1);
         for key in keys.take(left) {
             let (first, length) = (read_u64_le(key, 0)?, read_u32_le(key, 12)?);
             let first = first.checked_mul(device_block)?.checked_add(start)?;

@@ -81,7 +81,10 @@ async fn a_lenient_probe_rejects_only_server_errors() {
 
 #[tokio::test]
 async fn headers_are_sent_and_only_their_names_are_reported() {
-    let headers = [("Authorization", "Bearer opensesame"), ("User-Agent", "me")];
+    let headers = [
+        ("Authorization", "Bearer opensesame"),
+        ("User-Agent", "zoë"),
+    ];
     let options = ProbeOptions {
         host: Some("shop.test".to_owned()),
         headers: headers.map(|(a, b)| (a.to_owned(), b.to_owned())).into(),
@@ -92,7 +95,7 @@ async fn headers_are_sent_and_only_their_names_are_reported() {
     let [request] = &requests[..] else {
         panic!("a configured host has no fallback: {requests:?}");
     };
-    for line in ["host: shop.test", "bearer opensesame", "user-agent: me"] {
+    for line in ["host: shop.test", "bearer opensesame", "user-agent: zoë"] {
         assert!(request.contains(line), "{request}");
     }
     assert!(!request.contains("user-agent: test"), "{request}");
@@ -156,7 +159,7 @@ async fn a_long_page_is_truncated() {
 async fn https_sends_the_host_as_server_name_and_accepts_any_certificate() {
     let issued = rcgen::generate_simple_self_signed(["another.test".to_owned()]).unwrap();
     let key = PrivatePkcs8KeyDer::from(issued.signing_key.serialize_der());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(crate::trust::crypto_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -7,7 +7,6 @@ use std::io;
 use std::sync::{Arc, LazyLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use tokio_rustls::TlsConnector;
@@ -15,7 +14,7 @@ use tokio_rustls::TlsConnector;
 use crate::dial::HttpStream;
 
 static CONNECTOR: LazyLock<TlsConnector> = LazyLock::new(|| {
-    let provider = Arc::new(default_provider());
+    let provider = Arc::new(crate::trust::crypto_provider());
     let schemes = provider
         .signature_verification_algorithms
         .supported_schemes();

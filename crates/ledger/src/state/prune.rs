@@ -34,7 +34,7 @@ impl Ledger {
         who: &Principal,
         target: &PruneTarget,
     ) -> Result<(), CommandRejection> {
-        let scope = Some(&target.team).filter(|_| target.kind != ResourceKind::Team);
+        let scope = (target.kind != ResourceKind::Team).then_some(&target.team);
         self.check_access(who, AccessVerb::Manage, scope)?;
         let key = target.key.as_str();
         let stored_resource = match target.kind {

@@ -157,8 +157,14 @@ impl<'t> TreeBuilder<'t> {
             let range = span.byte_range().unwrap_or(0..0);
             let place = self.place(range.start, range.end, span.start.line(), span.start.col());
             match event {
-                Event::Scalar(value, style, anchor, tag) => {
-                    let plain = style == ScalarStyle::Plain;
+                Event::Scalar {
+                    value,
+                    style,
+                    anchor_id: anchor,
+                    tag,
+                    ..
+                } => {
+                    let plain = matches!(style, ScalarStyle::Plain { .. });
                     if plain {
                         self.check_separator(&value, place)?;
                     }
@@ -171,16 +177,26 @@ impl<'t> TreeBuilder<'t> {
                     self.remember(anchor, &node)?;
                     self.put(node)?;
                 }
-                Event::SequenceStart(_, anchor, tag) => {
+                Event::SequenceStart {
+                    anchor_id: anchor,
+                    tag,
+                    ..
+                } => {
                     self.check_collection_tag(tag.as_deref(), place)?;
                     self.begin(anchor, place, YamlValue::List(Vec::new()))?;
                 }
-                Event::MappingStart(_, anchor, tag) => {
+                Event::MappingStart {
+                    anchor_id: anchor,
+                    tag,
+                    ..
+                } => {
                     self.check_collection_tag(tag.as_deref(), place)?;
                     self.begin(anchor, place, YamlValue::Map(Vec::new()))?;
                 }
-                Event::SequenceEnd | Event::MappingEnd => self.end()?,
-                Event::Alias(anchor) => {
+                Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.end()?,
+                Event::Alias {
+                    anchor_id: anchor, ..
+                } => {
                     // Count before copying, because only the limit bounds the size of the copies.
                     let Some(size) = self.anchors.get(&anchor).map(|(_, size)| *size) else {
                         let message =
@@ -192,7 +208,7 @@ impl<'t> TreeBuilder<'t> {
                     let node = self.anchors[&anchor].0.clone();
                     self.put(node)?;
                 }
-                Event::DocumentStart(..) => {
+                Event::DocumentStart { .. } => {
                     documents += 1;
                     if documents == 2 && self.dialect.is_python() {
                         let message = format!(
@@ -204,7 +220,7 @@ impl<'t> TreeBuilder<'t> {
                         return Err(ParseStop);
                     }
                 }
-                Event::DocumentEnd => self.anchors.clear(),
+                Event::DocumentEnd { .. } => self.anchors.clear(),
                 _ => {}
             }
         }

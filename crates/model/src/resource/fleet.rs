@@ -467,7 +467,7 @@ impl FleetSpec {
     /// erases a disk, so a fleet whose instances are also managed by others must ask for it.
     pub fn replace_after(&self, default: ReplacePolicy) -> Option<TimeSpan> {
         let is_adopted = self.azure.as_ref().is_some_and(|azure| azure.adopt);
-        let default = Some(default).filter(|_| !is_adopted && self.drift != DriftPolicy::Report);
+        let default = (!is_adopted && self.drift != DriftPolicy::Report).then_some(default);
         match self.health.replace_after.or(default)? {
             ReplacePolicy::After(span) => Some(span),
             ReplacePolicy::Never => None,

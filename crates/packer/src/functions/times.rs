@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use jiff::civil::Weekday;
 use jiff::tz::{Offset, TimeZone};
-use jiff::{SignedDuration, Timestamp, Zoned};
+use jiff::{SignedDuration, Timestamp, ZonedDateTime};
 
 use super::{CallArguments, Result};
 use crate::value::HclValue;
@@ -33,7 +33,7 @@ const DAYS: [&str; 7] = [
     "Sunday",
 ];
 
-fn month_name(time: &Zoned) -> &'static str {
+fn month_name(time: &ZonedDateTime) -> &'static str {
     MONTHS[usize::try_from(time.month() - 1).unwrap_or(0).min(11)]
 }
 
@@ -45,7 +45,10 @@ fn weekday_name(weekday: Weekday) -> &'static str {
 
 /// `2026-01-02T03:04:05Z`
 pub fn format_rfc3339(now: Timestamp) -> String {
-    format_go_layout(&now.to_zoned(TimeZone::UTC), "2006-01-02T15:04:05Z07:00")
+    format_go_layout(
+        &now.to_zoned_datetime(TimeZone::UTC),
+        "2006-01-02T15:04:05Z07:00",
+    )
 }
 
 pub(super) fn timestamp(args: &CallArguments<'_>) -> Result {
@@ -53,7 +56,7 @@ pub(super) fn timestamp(args: &CallArguments<'_>) -> Result {
 }
 
 /// Parses a time and keeps its zone offset.
-fn parse_time(text: &str) -> Result<Zoned> {
+fn parse_time(text: &str) -> Result<ZonedDateTime> {
     let wrong =
         || format!("{text:?} is not a valid timestamp; use a value such as 2026-01-02T03:04:05Z");
     let time: Timestamp = text.parse().map_err(|_| wrong())?;
@@ -70,7 +73,7 @@ fn parse_time(text: &str) -> Result<Zoned> {
         }
         _ => TimeZone::UTC,
     };
-    Ok(time.to_zoned(zone))
+    Ok(time.to_zoned_datetime(zone))
 }
 
 pub(super) fn timeadd(args: &CallArguments<'_>) -> Result {
@@ -189,7 +192,7 @@ pub(super) fn formatdate(args: &CallArguments<'_>) -> Result {
 }
 
 /// `+0200`, `+02:00`
-fn format_zone_offset(time: &Zoned, between: &str) -> String {
+fn format_zone_offset(time: &ZonedDateTime, between: &str) -> String {
     let seconds = time.offset().seconds();
     let sign = if seconds < 0 { '-' } else { '+' };
     let minutes = seconds.unsigned_abs() / 60;
@@ -203,14 +206,14 @@ pub(super) fn isotime(args: &CallArguments<'_>) -> Result {
         _ => args.text(0)?,
     };
     Ok(HclValue::Text(format_go_layout(
-        &args.1.now.to_zoned(TimeZone::UTC),
+        &args.1.now.to_zoned_datetime(TimeZone::UTC),
         &form,
     )))
 }
 
 /// Formats a time as Go does: the layout shows how Monday, 2 January 2006, 15:04:05 would be
 /// written.
-pub fn format_go_layout(time: &Zoned, form: &str) -> String {
+pub fn format_go_layout(time: &ZonedDateTime, form: &str) -> String {
     const TOKENS: [&str; 25] = [
         "January", "Jan", "Monday", "Mon", "MST", "2006", "-07:00", "-0700", "Z07:00", "Z0700",
         "002", "01", "02", "03", "04", "05", "06", "_2", "15", "PM", "pm", "1", "2", "3", "4",
@@ -265,7 +268,7 @@ pub fn format_go_layout(time: &Zoned, form: &str) -> String {
 /// The time in a C format such as `%Y-%m-%d`.
 pub(super) fn strftime(args: &CallArguments<'_>) -> Result {
     let form = args.text(0)?;
-    let time = args.1.now.to_zoned(TimeZone::UTC);
+    let time = args.1.now.to_zoned_datetime(TimeZone::UTC);
     let text = jiff::fmt::strtime::format(form.as_bytes(), &time);
     text.map(HclValue::Text)
         .map_err(|err| format!("{form:?} is not a valid time format: {err}"))

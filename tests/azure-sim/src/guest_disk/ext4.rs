@@ -110,7 +110,7 @@ impl<'a> FileSystem<'a> {
                 break;
             };
             let count = usize::try_from(number(&node, 2, 2)).unwrap_or_default();
-            for entry in node[12..].chunks_exact(12).take(count) {
+            for entry in node[12..].as_chunks::<12>().0.iter().take(count) {
                 let from = size(number(entry, 0, 4));
                 if from >= bytes.len() {
                     break;

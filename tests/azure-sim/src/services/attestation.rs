@@ -62,17 +62,17 @@ impl DocumentAuthority {
             params.distinguished_name.push(DnType::CommonName, name);
             params
         };
-        let root = CertifiedIssuer::self_signed(authority("azure-sim root"), KeyPair::generate()?)?;
+        let root = CertifiedIssuer::self_signed(authority("azure-sim root"), new_key()?)?;
         let bridge = authority("azure-sim bridge");
-        let bridge = CertifiedIssuer::signed_by(bridge, KeyPair::generate()?, &root)?;
+        let bridge = CertifiedIssuer::signed_by(bridge, new_key()?, &root)?;
         let mut issuing = authority(ISSUING_CA);
         issuing.custom_extensions.push(issued_by("bridge.crt"));
-        let issuing = CertifiedIssuer::signed_by(issuing, KeyPair::generate()?, &bridge)?;
+        let issuing = CertifiedIssuer::signed_by(issuing, new_key()?, &bridge)?;
         let mut own = CertificateParams::new([signer.to_owned()])?;
         own.serial_number = Some(SerialNumber::from_slice(&[SERIAL]));
         own.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         own.custom_extensions.push(issued_by("issuing.crt"));
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         Ok(DocumentAuthority {
             signer: own.signed_by(&key, &issuing)?.der().to_vec(),
             root: root.der().to_vec(),
@@ -153,4 +153,8 @@ pub(crate) fn pem(der: &[u8]) -> String {
     }
     out.push_str("-----END CERTIFICATE-----\n");
     out
+}
+
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }

@@ -121,7 +121,8 @@ impl World {
     /// Decides for one fleet or for the farm, with the leader's observations as `Fleets.Reconcile` does.
     fn decide_after_restore(&mut self) {
         let fleets: Vec<FleetName> = self.oracle.ledger().fleets().keys().cloned().collect();
-        let fleet = Some(self.dice.pick(&fleets).clone()).filter(|_| self.dice.chance(400));
+        let fleet = self.dice.pick(&fleets).clone();
+        let fleet = self.dice.chance(400).then_some(fleet);
         let enforces = self.dice.chance(300);
         let Some(node) = self.leading_node() else {
             return;

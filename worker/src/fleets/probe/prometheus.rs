@@ -148,6 +148,10 @@ mod tests {
             .with_authorities(pem.as_bytes())
             .unwrap();
         let key = PrivatePkcs8KeyDer::from(issued.signing_key.serialize_der());
+        #[expect(
+            deprecated,
+            reason = "ring has no post-quantum algorithms; see rustls in Cargo.toml"
+        )]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

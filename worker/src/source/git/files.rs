@@ -184,8 +184,8 @@ impl CommitFetch<'_> {
         let answer = answer.await.map_err(|err| AttemptError::error(&err))?;
         // Path, attribute and value, in turn.
         let fields: Vec<&[u8]> = answer.split(|byte| *byte == 0).collect();
-        let is_lfs = |fields: &&[&[u8]]| fields[2] == b"lfs";
-        let paths = fields.chunks_exact(3).filter(is_lfs);
+        let is_lfs = |fields: &&[&[u8]; 3]| fields[2] == b"lfs";
+        let paths = fields.as_chunks::<3>().0.iter().filter(is_lfs);
         let paths = paths.map(|fields| String::from_utf8_lossy(fields[0]).into_owned());
         Ok(paths.collect())
     }

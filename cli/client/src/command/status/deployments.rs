@@ -81,7 +81,7 @@ fn running_versions(fleet: &v1::Fleet) -> BTreeMap<&str, Option<u32>> {
         *count = Some(count.unwrap_or(0) + u32::from(instance.state == "running"));
     }
     if counts.is_empty() {
-        let stable = Some(fleet.good.as_str()).filter(|_| fleet.restore.is_empty());
+        let stable = fleet.restore.is_empty().then_some(fleet.good.as_str());
         counts.insert(stable.unwrap_or_default(), fleet.observed.then_some(0));
     }
     counts

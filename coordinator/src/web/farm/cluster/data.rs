@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_daemon::clock::with_timeout;
 use oast_proto::v1;
 use oast_proto::v1::operator_server::Operator;
@@ -19,7 +19,7 @@ const ANSWER: Duration = Duration::from_secs(2);
 const EXPORT_LATE_MS: u64 = 15 * 60 * 1000;
 
 /// The caller checks that the visitor is a farm administrator.
-pub(super) async fn load_section(api: &ApiService, visitor: &PageVisitor) -> Markup {
+pub(super) async fn load_section(api: &ApiService, visitor: &PageVisitor) -> Html {
     let migrating = api
         .operator
         .get_store_migration(visitor.api_request(v1::GetStoreMigrationRequest {}));
@@ -58,11 +58,11 @@ async fn call_with_timeout<T>(
     }
 }
 
-fn or_problem(part: Result<Markup, String>) -> Markup {
+fn or_problem(part: Result<Html, String>) -> Html {
     part.unwrap_or_else(|problem| html! { p.problem { "✖ Unknown: " (problem) } })
 }
 
-fn migration_section(status: &v1::StoreMigrationStatus) -> Markup {
+fn migration_section(status: &v1::StoreMigrationStatus) -> Html {
     // A farm that began on an account reports a finished migration without a start.
     if status.began_ms == 0 {
         return html! { p.quiet { "No migration has started." } };
@@ -87,7 +87,7 @@ fn migration_section(status: &v1::StoreMigrationStatus) -> Markup {
     }
 }
 
-fn backup_section(last: Option<&BackupRecord>, now_ms: u64) -> Markup {
+fn backup_section(last: Option<&BackupRecord>, now_ms: u64) -> Html {
     let Some(last) = last else {
         return html! {
             p.note { "The farm has no complete backup. " code { "oast operator backup create DIR" } " creates one." }
@@ -107,7 +107,7 @@ fn backup_section(last: Option<&BackupRecord>, now_ms: u64) -> Markup {
     }
 }
 
-fn exports_section(exports: &[v1::Export]) -> Markup {
+fn exports_section(exports: &[v1::Export]) -> Html {
     if exports.is_empty() {
         return html! { p.quiet { "The leader is not exporting records." } };
     }

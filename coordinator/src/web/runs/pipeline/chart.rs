@@ -1,6 +1,6 @@
 //! One stacked bar per run, oldest first. The table of runs has the same figures as text.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_proto::insights::STAGES;
 use oast_proto::v1;
 
@@ -18,7 +18,7 @@ struct BarSegment {
 }
 
 /// `runs` has the newest first.
-pub(super) fn stacked_bars(runs: &[v1::TimedRun]) -> Markup {
+pub(super) fn stacked_bars(runs: &[v1::TimedRun]) -> Html {
     let longest = runs.iter().map(v1::TimedRun::total_ms).max();
     let longest = longest.unwrap_or(0).max(1);
     let column = 100.0 / runs.len().max(COLUMNS_MIN) as f64;
@@ -46,7 +46,7 @@ pub(super) fn stacked_bars(runs: &[v1::TimedRun]) -> Markup {
     }
 }
 
-fn run_bar(timed: &v1::TimedRun, left: f64, column: f64, longest: u64) -> Markup {
+fn run_bar(timed: &v1::TimedRun, left: f64, column: f64, longest: u64) -> Html {
     let percent = |value: f64| format!("{value:.2}%");
     html! {
         g {

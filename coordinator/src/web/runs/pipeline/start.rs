@@ -4,7 +4,7 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use oast_model::digest::Digest;
 use oast_model::principal::AccessVerb;
 use oast_proto::v1;
@@ -24,7 +24,7 @@ pub(super) fn start_run_button(
     visitor: &PageVisitor,
     pipeline: &v1::Pipeline,
     history: &v1::PipelineHistory,
-) -> Markup {
+) -> Html {
     let is_offered = history.runnable && visitor.may(AccessVerb::Run, &pipeline.team);
     let Some(token) = visitor.form.as_ref().filter(|_| is_offered) else {
         return html! {};
@@ -46,7 +46,7 @@ pub(super) fn start_run_button(
     actions::dialog_button("act-run", "Run", form)
 }
 
-fn input_field(input: &v1::PipelineInput) -> Markup {
+fn input_field(input: &v1::PipelineInput) -> Html {
     let name = format!("{INPUT_PREFIX}{}", input.name);
     let default = input.default_value.as_deref();
     html! {

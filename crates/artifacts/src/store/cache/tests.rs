@@ -35,10 +35,7 @@ impl Farm {
     fn hear(&self, call: String) -> Result<(), RemoteStoreError> {
         self.calls.lock().unwrap().push(call);
         let (relaxed, one_less) = (Ordering::Relaxed, |left: usize| left.checked_sub(1));
-        let is_spent = self
-            .answers
-            .fetch_update(relaxed, relaxed, one_less)
-            .is_err();
+        let is_spent = self.answers.try_update(relaxed, relaxed, one_less).is_err();
         match is_spent || self.silent.load(relaxed) {
             true => Err(RemoteStoreError("nobody is there".to_owned())),
             false => Ok(()),

@@ -54,7 +54,7 @@ impl Ext4Reader {
         if runs.len() as u64 > self.blocks {
             return Err(Ext4ReadError::Damaged("an extent tree is too deep"));
         }
-        for entry in node[12..12 + count * 12].chunks_exact(12) {
+        for entry in node[12..12 + count * 12].as_chunks::<12>().0 {
             if depth > 0 {
                 let child = u64::from(u32_at(entry, 4)) | u64::from(u16_at(entry, 8)) << 32;
                 let child = self.block_at(child)?;
@@ -96,7 +96,7 @@ impl Ext4Reader {
             *logical += 1;
             return Ok(());
         }
-        for pointer in self.block_at(number)?.chunks_exact(4) {
+        for pointer in self.block_at(number)?.as_chunks::<4>().0 {
             self.indirect(
                 u64::from(u32_at(pointer, 0)),
                 level - 1,

@@ -161,7 +161,9 @@ impl<'a> Qcow2Header<'a> {
             .read_exact_at(&mut bytes, at)
             .map_err(MediaError::Read)?;
         Ok(bytes
-            .chunks_exact(8)
+            .as_chunks::<8>()
+            .0
+            .iter()
             .map(|entry| read_u64_be(entry, 0))
             .collect())
     }

@@ -122,7 +122,12 @@ fn read_dynamic_disk(
     let bitmap_bytes = (block / SECTOR).div_ceil(8).next_multiple_of(SECTOR);
     let mut bitmap = vec![0; usize::try_from(bitmap_bytes).unwrap_or(0)];
     let mut data = vec![0; usize::try_from(block).unwrap_or(0)];
-    for (entry, at) in table.chunks_exact(4).zip((0..size).step_by(data.len())) {
+    for (entry, at) in table
+        .as_chunks::<4>()
+        .0
+        .iter()
+        .zip((0..size).step_by(data.len()))
+    {
         let sector = read_u32_be(entry, 0);
         if sector == ABSENT {
             continue;

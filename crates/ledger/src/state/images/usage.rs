@@ -46,7 +46,7 @@ impl Ledger {
         version: &VersionRef,
     ) -> BTreeMap<u32, UsageState> {
         let followed = &fleet.spec.channel;
-        let channel = Some(followed.channel.clone()).filter(|_| followed.image == version.image);
+        let channel = (followed.image == version.image).then_some(followed.channel.clone());
         let (mut used, mut visited) = (BTreeMap::new(), BTreeSet::new());
         let mut open = vec![(version.clone(), channel)];
         while let Some((version, channel)) = open.pop() {

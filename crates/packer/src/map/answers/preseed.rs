@@ -274,7 +274,7 @@ impl PreseedAccounts {
             self.user.usual = if has_root { &GROUPS } else { &KEEPERS };
         }
         let is_there = !self.user.name.is_empty() && !has_placeholder(&self.user.name);
-        let user = Some(self.user).filter(|_| is_there && !self.is_root_alone);
+        let user = (is_there && !self.is_root_alone).then_some(self.user);
         root.into_iter().chain(user).collect()
     }
 }

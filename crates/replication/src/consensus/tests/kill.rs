@@ -42,7 +42,7 @@ async fn append_until_killed(directory: PathBuf) {
         .get(&1)
         .and_then(|values| values.last())
         .map_or(0, |v| v + 1);
-    for value in next.. {
+    for value in next..u64::MAX {
         group.must_apply(Command::Append { list: 1, value }).await;
         if value % 9 == 0 {
             group.must_apply(Command::Close { list: 2 }).await;

@@ -300,10 +300,8 @@ impl TreeContents<'_> {
             .map(String::from_utf8_lossy)
             .collect();
         let mut filters = BTreeMap::new();
-        for field in fields.chunks_exact(3) {
-            let [path, attribute, value] = field else {
-                continue;
-            };
+        for field in fields.as_chunks::<3>().0 {
+            let [path, attribute, value] = field;
             if !matches!(&**value, "unspecified" | "unset") {
                 let name = match &**attribute {
                     "filter" => value.clone().into_owned(),

@@ -72,7 +72,7 @@ impl InstanceRuntime for Fake {
             let count_down = |left: u32| left.checked_sub(1);
             if self
                 .store_outage
-                .fetch_update(SeqCst, SeqCst, count_down)
+                .try_update(SeqCst, SeqCst, count_down)
                 .is_ok()
             {
                 let (image, reason) = (spec.image.name, "the store is not mounted".to_owned());
