@@ -26,6 +26,7 @@ Step.secrets SecretUse.name SecretUse.env | steps: [{ run: dir, secrets: [{ name
 Step.allowSecretsInImage | steps: [{ run: dir, secrets: [{ name: a, env: A }], allowSecretsInImage: true }] | -
 SecretUse.file | steps: [{ run: dir, secrets: [{ name: a, file: a }] }] | !use `env`
 Step.env | steps: [{ env: { A: b } }, { run: dir }] | Name = 'A'; Value = 'b'
+Step.env | steps: [{ env: { 'Logging:Level': b } }, { run: dir }] | !reads `__` as `:`
 Step.workdir | steps: [{ workdir: /a b }, { run: dir }] | -OastDirectory 'C:\a b'
 Step.user | steps: [{ user: a }] | !steps run as SYSTEM
 Step.packages | steps: [{ packages: [curl] }] | !Install-WindowsFeature
@@ -43,6 +44,7 @@ Run.caches | steps: [{ run: { command: dir, caches: [/a] } }] | !remove `caches`
 Step.copy Copy.from Copy.to | steps: [{ copy: { from: a/b, to: "C:/c d/" } }] | -To 'C:\c d\' -From 'C:\oast-files\a\b'
 Copy.to | steps: [{ copy: { from: a, to: /app/con.txt } }] | !reserves for a device
 Copy.to | steps: [{ copy: { from: a, to: '%ProgramFiles%\a' } }] | !is not expanded
+Copy.to | steps: [{ copy: { from: a, to: %ProgramFiles%\a } }] | !starts with this character must be quoted
 Copy.to | steps: [{ copy: { from: a, to: "C:\temp\new" } }] | !in single quotes
 Copy.url Copy.sha256 | steps: [{ copy: { url: "https://a.example/b.msi?c", sha256: SHA, to: /a/ } }] | -From 'b.msi' -Url
 Copy.stage Copy.exclude Bake.stages | stages: { a: { from: debian-12 } }, steps: [{ copy: { stage: a, from: /a, to: /a, exclude: [b] } }] | -
@@ -66,6 +68,12 @@ AppService.site | app: { WORKDIR, services: { a: { site: “B” } } } | !not a 
 AppService.site | app: { WORKDIR, services: { a: { site: B }, b: { site: b } } } | !both use
 AppService.command | app: { WORKDIR, services: { a: { command: "C:\temp\new.exe" } } } | !in single quotes
 AppService.command | app: { WORKDIR, services: { a: { command: '%ProgramFiles%\a.exe' } } } | !start with a variable
+AppService.command | app: { WORKDIR, services: { a: { command: b.exe && c.exe } } } | !no shell reads
+AppService.command | app: { WORKDIR, services: { a: { command: b.exe 2>c.log } } } | !no shell reads
+AppService.command | app: { WORKDIR, services: { a: { command: 'b.exe "c > d" e&f' } } } | Command = 'b.exe "c > d" e&f'
+AppService.command | app: { WORKDIR, services: { a: { command: '"C:\a b\Start.PS1" c' } } } | !a script cannot be
+AppService.command | app: { WORKDIR, services: { a: { command: start.bat } } } | !a script cannot be
+AppService.command | app: { WORKDIR, services: { a: { command: Worker.dll } } } | !write `dotnet` before
 App.user | app: { WORKDIR, user: a, services: { a: { site: B } } } | !an account of its own
 AppService.command | app: { WORKDIR, services: { a: { command: b.exe c } } } | Unit = 'app-a'; Command = 'b.exe c'
 AppService.unit AppService.stopTimeout AppService.standby | app: { WORKDIR, services: { a: { unit: B.C, stopTimeout: 1m, standby: true } } } | Standby = $true; StopSeconds = 60; Unit = 'B.C'

@@ -545,10 +545,11 @@ pub fn check_variable_name(text: &str) -> RuleVerdict {
     if first && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
         return Ok(());
     }
-    Err(
-        "is not a valid variable name: use letters, digits and `_`, and do not start with a digit"
-            .to_owned(),
-    )
+    let advice = match text.contains(':') {
+        true => "use letters, digits and `_`; .NET reads `__` as `:`",
+        false => "use letters, digits and `_`, and do not start with a digit",
+    };
+    Err(format!("is not a valid variable name: {advice}"))
 }
 
 /// Whether a name looks as if its value should be a secret.

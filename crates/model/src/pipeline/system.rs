@@ -252,17 +252,9 @@ impl Findings {
                     self.refuse("workdir", message, "add `services`, or remove it");
                 }
                 for (name, service) in &app.services {
-                    let key = format!("services.{name}.command");
-                    let line = service.command.as_deref().unwrap_or_default().trim();
-                    if line.contains(char::is_control) {
-                        let message = "a service's command must be one line without tabs";
-                        let hint =
-                            r"put it in single quotes: YAML reads \t in double ones as a tab";
-                        self.refuse(&key, message, hint);
-                    } else if line.trim_start_matches('"').starts_with('%') {
-                        let message = "a service's command cannot start with a variable";
-                        let hint = r#"write out the path, as in '"C:\Program Files\a.exe" --fast'"#;
-                        self.refuse(&key, message, hint);
+                    let line = service.command.as_deref().unwrap_or_default();
+                    if let Some((message, hint)) = windows::service_command_fault(line) {
+                        self.refuse(&format!("services.{name}.command"), message, hint);
                     }
                 }
                 if app.user.is_some() {

@@ -5,6 +5,9 @@ use granit_parser::{ErrorKind, ScanError};
 use super::{TreeBuilder, YamlDialect, blank_name, is_blank, is_odd_blank};
 use crate::document::diagnostic::DiagnosticCode;
 
+/// The characters with which YAML allows no unquoted string to start.
+const RESERVED_STARTS: [char; 3] = ['%', '@', '`'];
+
 /// Finds a character that looks like a space after the colon of a line's key, or after the dash of a
 /// list item. YAML then reads the line as one text.
 pub(super) fn odd_separator(line: &str) -> Option<usize> {
@@ -105,11 +108,13 @@ impl TreeBuilder<'_> {
         if is_tab && let Some(tab) = self.text[place.offset..].find('\t') {
             return self.tab(place.offset + tab);
         }
+        let rest = self.text.get(place.offset..).unwrap_or_default();
         let hint = match error.kind() {
             ErrorKind::UnknownAnchor => {
                 Some("a string that starts with `*` must be quoted: \"*...\"".to_owned())
             }
-            _ if line_text.trim_start().starts_with(['%', '@', '`'])
+            _ if rest.starts_with(RESERVED_STARTS)
+                || line_text.trim_start().starts_with(RESERVED_STARTS)
                 || line_text.contains(": @") =>
             {
                 Some("a string that starts with this character must be quoted".to_owned())
