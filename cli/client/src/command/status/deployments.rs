@@ -34,9 +34,9 @@ pub struct FleetDeployment {
     is_restored: bool,
     /// The number of instances that run it. Absent if the fleet is not observed.
     instances: Option<u32>,
-    /// How many of those are out of rotation.
+    /// How many of those do not serve, by their condition.
     #[serde(skip)]
-    drained: usize,
+    idle: [(usize, &'static str); 2],
     total: u32,
     commit: String,
     /// Whether it was built from local files, which may differ from `commit`.
@@ -137,13 +137,11 @@ fn of_fleet(fleet: &v1::Fleet, versions: &VersionsByName) -> Vec<FleetDeployment
                 version: name.to_owned(),
                 is_restored: !fleet.restore.is_empty(),
                 instances,
-                drained: fleet
-                    .instances
-                    .iter()
-                    .filter(|it| {
-                        it.version == name && ["drained", "unhealthy"].contains(&&*it.condition)
-                    })
-                    .count(),
+                idle: ["unhealthy", "drained"].map(|condition| {
+                    let all = fleet.instances.iter();
+                    let found = all.filter(|it| it.version == name && it.condition == condition);
+                    (found.count(), condition)
+                }),
                 total: fleet.total,
                 commit: version.map(|it| it.commit.clone()).unwrap_or_default(),
                 is_upload: version.is_some_and(|it| it.source == "upload"),
@@ -265,16 +263,18 @@ fn reason_line(text: &str) -> String {
 pub fn render_deployments(deployments: &[FleetDeployment], has_commit: bool) -> String {
     let rows = deployments.iter().map(|deployment| {
         let instances = deployment.instances.map(|count| count.to_string());
-        let drained = match deployment.drained {
-            0 => String::new(),
-            count => format!(" ({count} drained)"),
+        let idle = deployment.idle.iter().filter(|(count, _)| *count > 0);
+        let idle = Vec::from_iter(idle.map(|(count, condition)| format!("{count} {condition}")));
+        let idle = match idle.is_empty() {
+            true => String::new(),
+            false => format!(" ({})", idle.join(", ")),
         };
         [
             deployment.fleet.clone(),
             or_dash(&deployment.status.replace('_', " ")),
             or_dash(&deployment.version),
             format!(
-                "{}/{}{drained}",
+                "{}/{}{idle}",
                 instances.as_deref().unwrap_or("?"),
                 deployment.total
             ),
@@ -414,6 +414,7 @@ edge was rolled back to web:3 by ann: slow
     #[test]
     fn drained_instances_freezes_and_line_breaks_are_visible() {
         let mut fleet = fleet("prod", "web:1", &["web:1", "web:1", "web:2"]);
+        fleet.instances[1].condition = "drained".into();
         fleet.instances[2].condition = "unhealthy".into();
         fleet.frozen.get_or_insert_default().by = "bob".into();
         let mut rows = of_fleet(&fleet, &VersionsByName::new());
@@ -421,8 +422,9 @@ edge was rolled back to web:3 by ann: slow
         let text = render_deployments(&rows, false);
         assert!(text.contains("prod was frozen by bob"), "{text}");
         assert!(
-            text.contains("1/3 (1 drained)") && text.contains(r"one\ntwo"),
+            text.contains("2/3 (1 drained)") && text.contains(r"one\ntwo"),
             "{text}"
         );
+        assert!(text.contains("1/3 (1 unhealthy)"), "{text}");
     }
 }
