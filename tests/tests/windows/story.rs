@@ -239,9 +239,6 @@ rollout: [{{ fleet: {FLEET} }}]
     async fn second_day(&self) -> Result<()> {
         self.declare_fleet("Sale").await?;
         self.until_serves(1, "Sale", 1).await?;
-        self.set_secret(2)?;
-        self.cli.good(&["fleet", "restart", FLEET, "--yes"])?;
-        self.until_serves(1, "Sale", 2).await?;
 
         let snapshots = || {
             self.cloud
@@ -251,10 +248,13 @@ rollout: [{{ fleet: {FLEET} }}]
         let before = snapshots()?;
         self.copy.commit("second", &[("page.txt", "page 2")])?;
         self.cli.good(&["run"])?;
-        self.until_serves(2, "Sale", 2).await?;
+        self.until_serves(2, "Sale", 1).await?;
         // Only the copy and the generalization were repeated.
         ensure!(self.scripts_with("-OastCommand 'Install-WindowsFeature")? == 1);
         ensure!(snapshots()? == before + 2);
+        self.set_secret(2)?;
+        self.cli.good(&["fleet", "restart", FLEET, "--yes"])?;
+        self.until_serves(2, "Sale", 2).await?;
 
         self.copy.commit("third", &[("page.txt", "broken")])?;
         let broken = self.cli.run(&["run"])?;
@@ -264,7 +264,12 @@ rollout: [{{ fleet: {FLEET} }}]
             broken.said()
         );
         self.until_serves(2, "Sale", 2).await?;
-        self.cli.good(&["rollout", "rollback", FLEET, "--yes"])?;
+        let back = self.cli.run(&["rollout", "rollback", FLEET, "--yes"])?;
+        ensure!(
+            back.code == 0 && back.err.contains("shop:1+2 becomes shop:1+3"),
+            "{}",
+            back.said()
+        );
         self.until_serves(1, "Sale", 2).await?;
         let migrations = self.migrations()?;
         ensure!(migrations == "shop:1\nshop:2\nshop:3\n", "{migrations}");

@@ -291,13 +291,30 @@ pub async fn start_and_follow(
     request: v1::BeginRolloutRequest,
     detach: bool,
 ) -> anyhow::Result<ProcessExit> {
-    let is_rollback = request.rollback;
-    let fleet = client
-        .call(|member| {
-            let request = request.clone();
-            async move { member.fleets().begin_rollout(request).await }
-        })
-        .await?;
+    let fleet = begin_rollout(client, &request).await?;
+    follow_begun(client, output, fleet, request.rollback, detach).await
+}
+
+/// Starts a rollout, and returns its fleet.
+pub(super) async fn begin_rollout(
+    client: &FarmClient,
+    request: &v1::BeginRolloutRequest,
+) -> anyhow::Result<v1::Fleet> {
+    let begun = client.call(|member| {
+        let request = request.clone();
+        async move { member.fleets().begin_rollout(request).await }
+    });
+    Ok(begun.await?)
+}
+
+/// Follows the rollout that a fleet has just begun.
+pub(super) async fn follow_begun(
+    client: &FarmClient,
+    output: OutputArgs,
+    fleet: v1::Fleet,
+    is_rollback: bool,
+    detach: bool,
+) -> anyhow::Result<ProcessExit> {
     let id = match fleet.active_rollout.as_str() {
         "" => fleet.last_rollout.clone(),
         active => active.to_owned(),

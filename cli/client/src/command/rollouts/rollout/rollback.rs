@@ -154,7 +154,15 @@ pub async fn roll_back(
         override_reason: String::new(),
         reason: args.reason.clone(),
     };
-    let exit = control::start_and_follow(&client, output, request, args.detach).await?;
+    let begun = control::begin_rollout(&client, &request).await?;
+    // Other secret versions make another revision of the same plain settings.
+    let target = release::release_name(&begun.target, begun.target_revision);
+    if is_default && begun.target == request.version && target != to {
+        print_note(format!(
+            "With the secrets that the fleet has now, {to} becomes {target}."
+        ));
+    }
+    let exit = control::follow_begun(&client, output, begun, true, args.detach).await?;
     if exit == ProcessExit::Ok && !only_stops && fleet.frozen.is_none() && output.is_text() {
         let question =
             format!("The next run deploys again. Freeze fleet {name} until the fault is fixed?");
