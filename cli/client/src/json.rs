@@ -208,7 +208,7 @@ shapes! {
         direct: String, replaced: u32, note: String, zone: String, protected: String,
         condition: String, resource: String, log_agent: String, log_problem: String,
         settings_revision: u64,
-        modified: bool,
+        modified: bool, services_checked_at_ms: u64,
     }
     FleetLogLine {
         at_us: u64, instance: String, release: String, unit: String, text: String, error: bool,
@@ -516,7 +516,7 @@ mod tests {
         let json = serde_json::to_string(&Fleet::from(fleet)).expect("json");
         assert_eq!(
             json,
-            r#"{"name":"web","team":"","provider":"","listen":"","seq":0,"generation":0,"total":0,"target":"","good":"","previousGood":"","barred":[],"activeRollout":"","lastRollout":"","lastPhase":"","observed":false,"instances":[{"name":"web-0","version":"","state":"","healthy":true,"inRotation":false,"direct":"","replaced":0,"note":"","zone":"","protected":"","condition":"","resource":"","logAgent":"","logProblem":"","settingsRevision":0,"modified":false}],"note":"","frozen":null,"drift":"","requested":"","waiting":null,"scaling":null,"policy":[],"promotable":"","dropped":"","status":null,"rolloutStatus":null,"serving":0,"revoked":[],"targetRevision":0,"goodRevision":0,"previousRevision":0,"blockedRevisions":[],"unreleasedSettings":[],"settingsQueued":false,"outdatedSecrets":[],"warnings":[],"domains":[],"restore":"","events":[]}"#
+            r#"{"name":"web","team":"","provider":"","listen":"","seq":0,"generation":0,"total":0,"target":"","good":"","previousGood":"","barred":[],"activeRollout":"","lastRollout":"","lastPhase":"","observed":false,"instances":[{"name":"web-0","version":"","state":"","healthy":true,"inRotation":false,"direct":"","replaced":0,"note":"","zone":"","protected":"","condition":"","resource":"","logAgent":"","logProblem":"","settingsRevision":0,"modified":false,"servicesCheckedAtMs":0}],"note":"","frozen":null,"drift":"","requested":"","waiting":null,"scaling":null,"policy":[],"promotable":"","dropped":"","status":null,"rolloutStatus":null,"serving":0,"revoked":[],"targetRevision":0,"goodRevision":0,"previousRevision":0,"blockedRevisions":[],"unreleasedSettings":[],"settingsQueued":false,"outdatedSecrets":[],"warnings":[],"domains":[],"restore":"","events":[]}"#
         );
     }
 

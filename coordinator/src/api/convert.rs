@@ -498,6 +498,8 @@ fn instance_to_proto(fleet: &FleetRecord, view: &oast_model::fleet::InstanceView
         InstanceState::Stopped => "stopped",
         InstanceState::Failed => "failed",
     };
+    let answer = view.guest.as_ref().filter(|it| it.unreachable.is_none());
+    let polled_at = answer.and_then(|report| report.polled_at);
     v1::Instance {
         name: view.name.to_string(),
         version: string_or_empty(view.version.as_ref()),
@@ -521,6 +523,7 @@ fn instance_to_proto(fleet: &FleetRecord, view: &oast_model::fleet::InstanceView
         log_problem: view.logs.problem().unwrap_or_default().to_owned(),
         condition: InstanceCondition::of(view).as_str().to_owned(),
         modified: view.guest.as_ref().is_some_and(|report| report.modified),
+        services_checked_at_ms: polled_at.map_or(0, Timestamp::as_millis),
     }
 }
 

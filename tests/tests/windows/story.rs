@@ -298,7 +298,10 @@ flock "$OAST_FILES/../lock" true"#;
         self.until_serves(1, "Sale", 2).await?;
         self.copy.commit("fifth", &[("page.txt", "page 5")])?;
         self.cli.good(&["run"])?;
-        self.until_serves(5, "Sale", 2).await
+        self.until_serves(5, "Sale", 2).await?;
+        let shown = self.cli.good(&["fleet", "show", FLEET])?;
+        ensure!(shown.contains("services checked"), "{shown}");
+        Ok(())
     }
 
     fn diagnose(&self) -> Result<()> {

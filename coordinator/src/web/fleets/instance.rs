@@ -123,6 +123,9 @@ fn health_checks(spec: &HealthSpec, instance: &v1::Instance, rollouts: &[v1::Rol
                 (words::phase_label(result)) " "
                 (words::render_message(&check)) span.quiet { ", every " (spec.interval.to_string()) }
             }
+            @if instance.services_checked_at_ms > 0 {
+                li.quiet { "Its services were checked " (words::past_time(instance.services_checked_at_ms)) }
+            }
             @for reading in readings {
                 li { (words::phase_label(&reading.outcome)) " gate " (reading.gate + 1) " " span.quiet { (reading.measured) } }
             }

@@ -534,11 +534,7 @@ fn format_fleet_details(fleet: &json::Fleet, rollback: &str, retry: Option<Strin
             health.to_owned(),
             dash_if_empty(&instance.direct),
             instance.replaced.to_string(),
-            match (instance.note.as_str(), instance.log_problem.as_str()) {
-                (note, "") => note.to_owned(),
-                ("", problem) => format!("no logs: {problem}"),
-                (note, problem) => format!("{note}; no logs: {problem}"),
-            },
+            instance_notes(instance),
         ]
     });
     text.push_str(&table_with(
@@ -552,6 +548,16 @@ fn format_fleet_details(fleet: &json::Fleet, rollback: &str, retry: Option<Strin
         rows,
     ));
     text
+}
+
+fn instance_notes(instance: &json::Instance) -> String {
+    let (problem, checked_at_ms) = (&instance.log_problem, instance.services_checked_at_ms);
+    let notes = [
+        (!instance.note.is_empty()).then(|| instance.note.clone()),
+        (!problem.is_empty()).then(|| format!("no logs: {problem}")),
+        (checked_at_ms > 0).then(|| format!("services checked {}", format_time_ago(checked_at_ms))),
+    ];
+    Vec::from_iter(notes.into_iter().flatten()).join("; ")
 }
 
 #[cfg(test)]
