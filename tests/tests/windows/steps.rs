@@ -64,6 +64,7 @@ fn a_failed_program_fails_its_step_unless_the_step_handles_it() -> Result<()> {
     };
     write_program(&host.path("fail.exe"), "exit 7")?;
     fs::write(host.path("restart.ps1"), "exit 3010")?;
+    fs::write(host.path("inner.ps1"), "C:\\fail.exe")?;
     for (step, exit, output) in [
         (
             json!({"run": "'one'\nC:\\fail.exe\ntrue\n'two'"}),
@@ -76,6 +77,33 @@ fn a_failed_program_fails_its_step_unless_the_step_handles_it() -> Result<()> {
             "",
         ),
         (json!({"run": "C:\\fail.exe --% a;b\ntrue"}), 7, ""),
+        (
+            json!({"run": "'a' | C:\\fail.exe | sh -c cat\ntrue"}),
+            7,
+            "",
+        ),
+        (
+            json!({"run": "function f { if (C:\\fail.exe) { }; 'a' }\nf | sh -c cat | sh -c cat"}),
+            0,
+            "a\n",
+        ),
+        (
+            json!({"run": "Invoke-Expression C:\\fail.exe\ntrue"}),
+            7,
+            "",
+        ),
+        (
+            json!({"run": "C:\\fail.exe | sh -c cat\nexit $LASTEXITCODE"}),
+            7,
+            "",
+        ),
+        (
+            json!({"run": "true | C:\\fail.exe\n\"$LASTEXITCODE\"\ntrue"}),
+            0,
+            "7\n",
+        ),
+        (json!({"run": "C:\\inner.ps1\ntrue"}), 7, ""),
+        (json!({"run": "$a = 'C:\\inner.ps1'; . $a\ntrue"}), 7, ""),
         (json!({"run": "Get-Item C:\\none\n'two'"}), 1, ""),
         (json!({"run": "if ("}), 1, ""),
         (

@@ -80,27 +80,52 @@ function Write-OastVariableWarnings($Tree) {
     }
 }
 
+# The statement that fails for an exit code which is not accepted.
+function Format-OastCheck($Statement, [string] $Condition) {
+    $check = 'if ({0}$global:LASTEXITCODE -notin {1}) {{ $oastCode = $global:LASTEXITCODE; $global:LASTEXITCODE = 0; ' +
+        'throw [Runtime.InteropServices.ExternalException]::new("line {2}: a program ended with exit code $oastCode", $oastCode) }}'
+    $check -f $Condition, ($OastExitCodes -join ', '), $Statement.Extent.StartLineNumber
+}
+
+# Whether a command may run another script. That counts as a success even if its last program has failed.
+function Test-OastScriptCall($Command) {
+    $name = $Command.GetCommandName()
+    if ($name) { return $name -match '\.ps1$|^(Invoke-Expression|iex|Invoke-Command|icm)$' }
+    $Command.CommandElements[0].GetType().Name -ne 'ScriptBlockExpressionAst'
+}
+
 function Add-OastChecks([string] $Text) {
     $errors = $null
     $tree = [Management.Automation.Language.Parser]::ParseInput($Text, [ref] $null, [ref] $errors)
     if ($errors) { return $Text }
     Write-OastVariableWarnings $tree
     $uses = @(Find-OastUses $tree)
+    $starts = @($uses | ForEach-Object { $_.At })
+    $functions = @($tree.FindAll({ param($node) $node.GetType().Name -eq 'FunctionDefinitionAst' }, $true) | ForEach-Object { $_.Name })
     $insertions = New-Object Collections.ArrayList
     foreach ($pipeline in $tree.FindAll({ param($node) $node.GetType().Name -eq 'PipelineAst' }, $true)) {
         $isAssigned = $pipeline.Parent.GetType().Name -eq 'AssignmentStatementAst'
         $statement = if ($isAssigned) { $pipeline.Parent } else { $pipeline }
         $commands = @($pipeline.PipelineElements | Where-Object { $_.GetType().Name -eq 'CommandAst' })
-        if (-not $commands -or -not (Test-OastStatement $statement) -or (Test-OastHandled $statement $uses)) { continue }
-        $check = 'if (-not $? -and $global:LASTEXITCODE -notin {0}) {{ $oastCode = $global:LASTEXITCODE; $global:LASTEXITCODE = 0; ' +
-            'throw [Runtime.InteropServices.ExternalException]::new("line {1}: a program ended with exit code $oastCode", $oastCode) }}'
-        $check = $check -f ($OastExitCodes -join ', '), $statement.Extent.StartLineNumber
+        if (-not $commands -or -not (Test-OastStatement $statement)) { continue }
+        # A later program of the pipeline replaces the exit code before the text could read it, so a filter checks it.
+        $programs = @($commands | Where-Object { $_.Extent.StartOffset -in $starts -and $_.GetCommandName() -notin $functions })
+        foreach ($program in $programs | Select-Object -SkipLast 1) {
+            $filter = " | & { process { , `$_ } end { $(Format-OastCheck $statement '') } }"
+            $null = $insertions.Add(@{ At = $program.Extent.EndOffset; Text = $filter })
+        }
+        $isHandled = Test-OastHandled $statement $uses
+        if ($programs.Count -gt 1 -or -not $isHandled) {
+            $null = $insertions.Add(@{ At = $statement.Extent.StartOffset; Text = '$global:LASTEXITCODE = 0; ' })
+        }
+        if ($isHandled) { continue }
+        $condition = if ($commands | Where-Object { Test-OastScriptCall $_ }) { '' } else { '-not $? -and ' }
+        $check = Format-OastCheck $statement $condition
         # PowerShell waits for a program that has no console, such as an installer, only if it is in a pipeline.
         $isProgram = $commands[-1].GetCommandName() -match '\.exe$|^msiexec$' -and -not $commands[-1].Redirections
         $wait = if ($isProgram -and -not $isAssigned) { ' | ForEach-Object { $_ }' } else { '' }
         # After `--%`, the rest of the line belongs to the program.
         $after = if ($statement.Extent.Text.Contains('--%')) { "$wait`n$check" } else { "$wait; $check" }
-        $null = $insertions.Add(@{ At = $statement.Extent.StartOffset; Text = '$global:LASTEXITCODE = 0; ' })
         $null = $insertions.Add(@{ At = $statement.Extent.EndOffset; Text = $after })
     }
     $checked = New-Object Text.StringBuilder $Text
