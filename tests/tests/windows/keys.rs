@@ -74,6 +74,11 @@ AppService.command | app: { WORKDIR, services: { a: { command: 'b.exe "c > d" e&
 AppService.command | app: { WORKDIR, services: { a: { command: '"C:\a b\Start.PS1" c' } } } | !a script cannot be
 AppService.command | app: { WORKDIR, services: { a: { command: start.bat } } } | !a script cannot be
 AppService.command | app: { WORKDIR, services: { a: { command: Worker.dll } } } | !write `dotnet` before
+AppService.command | app: { WORKDIR, services: { a: { command: b.exe&&c.exe } } } | !no shell reads
+AppService.command | app: { WORKDIR, services: { a: { command: powershell -File b.ps1 } } } | !a script cannot be
+AppService.command | app: { WORKDIR, services: { a: { command: '$env:ProgramFiles\b.exe' } } } | !start with a variable
+AppService.command | app: { WORKDIR, services: { a: { command: 'C:\Program Files (x86)\b.exe -c' } } } | !ends at its first space
+AppService.command | app: { WORKDIR, services: { a: { command: 'C:\b\host -c d.exe' } } } | Command = 'C:\b\host -c d.exe'
 App.user | app: { WORKDIR, user: a, services: { a: { site: B } } } | !an account of its own
 AppService.command | app: { WORKDIR, services: { a: { command: b.exe c } } } | Unit = 'app-a'; Command = 'b.exe c'
 AppService.unit AppService.stopTimeout AppService.standby | app: { WORKDIR, services: { a: { unit: B.C, stopTimeout: 1m, standby: true } } } | Standby = $true; StopSeconds = 60; Unit = 'B.C'

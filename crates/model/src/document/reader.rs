@@ -28,7 +28,7 @@ pub struct DocumentReader {
     problems: Vec<Diagnostic>,
     path: Vec<PathSegment>,
     /// The file is truncated, so a missing key is not conclusive.
-    pub(crate) cut_short: bool,
+    cut_short: bool,
     /// The inputs that texts may name.
     pub(crate) scope: InputScope,
     /// The valid name of the resource whose `spec` is being read.
@@ -75,6 +75,10 @@ impl DocumentReader {
 
     /// Every problem, in the order of the file.
     pub fn finish(mut self) -> Vec<Diagnostic> {
+        if self.cut_short {
+            let absences = [DiagnosticCode::MissingKey, DiagnosticCode::NoChoice];
+            self.problems.retain(|it| !absences.contains(&it.code));
+        }
         self.problems.sort_by_key(|p| (p.place.offset, p.code));
         self.problems.truncate(PROBLEMS_MAX);
         self.problems

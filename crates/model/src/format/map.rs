@@ -292,9 +292,6 @@ impl<'r> MapReader<'r> {
             self.reader
                 .error_hint(DiagnosticCode::UnknownKey, key.place, message, hint);
         }
-        if self.reader.cut_short {
-            return;
-        }
         for key in &self.missing {
             let message = format!("{} needs the key `{key}`", self.what);
             self.reader

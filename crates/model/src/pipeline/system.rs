@@ -17,7 +17,8 @@ use crate::document::expression::needs_substitution;
 use crate::format::*;
 use crate::windows;
 
-const NAME_THE_SYSTEM: &str = "for a Windows image, set `os: windows` in `bake.from.azure`";
+const NAME_THE_SYSTEM: &str = "for a Windows image, set `os: windows` in `bake.from.azure`, or \
+    `engine: azure-vm` in `bake` if its parent is Windows";
 
 /// The interpreter of a step on Windows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -159,10 +160,8 @@ impl Findings {
         let shown = shorten_for_message(path);
         match os {
             OsFamily::Linux if windows::has_drive(path) => {
-                let message = format!("`{shown}` is a Windows path");
-                let hint = "start it with `/`; for a Windows image, set `os: windows` in \
-                            `bake.from.azure`";
-                self.refuse(key, &message, hint);
+                let message = format!("`{shown}` is a Windows path, and does not start with `/`");
+                self.refuse(key, &message, NAME_THE_SYSTEM);
             }
             OsFamily::Linux => {}
             OsFamily::Windows if needs_substitution(path) => {}

@@ -1,32 +1,44 @@
 //! The command lines that Windows' service manager can start. It passes them to no shell.
 
+use super::path::has_drive;
+
+const SCRIPT_EXTENSIONS: [&str; 4] = ["ps1", "bat", "cmd", "vbs"];
+/// The service manager ends these, because they never report to it.
+const SHELLS: [&str; 3] = ["cmd", "powershell", "pwsh"];
+
 /// Why a command line cannot run as a service, and the fix.
 pub fn service_command_fault(line: &str) -> Option<(&'static str, &'static str)> {
     let line = line.trim();
     let words = split_words(line);
     let program = words.first()?.trim_matches('"').to_ascii_lowercase();
-    let extension = program.rsplit_once('.').unwrap_or_default().1;
+    let name = program.rsplit(['\\', '/']).next().unwrap_or_default();
+    let (stem, extension) = name.rsplit_once('.').unwrap_or((name, ""));
     Some(if line.contains(char::is_control) {
         (
             "a service's command must be one line without tabs",
             r"put it in single quotes: YAML reads \t in double ones as a tab",
         )
-    } else if program.starts_with('%') {
+    } else if program.starts_with('%') || program.starts_with("$env:") {
         (
             "a service's command cannot start with a variable",
             r#"write out the path, as in '"C:\Program Files\a.exe" --fast'"#,
         )
-    } else if ["ps1", "bat", "cmd", "vbs"].contains(&extension) {
+    } else if SCRIPT_EXTENSIONS.contains(&extension) || SHELLS.contains(&stem) {
         (
             "a script cannot be a Windows service",
             "name a program that implements a service, or make the script one of `app.commands`",
         )
     } else if extension == "dll" {
         ("a library is not a program", "write `dotnet` before it")
-    } else if words.iter().any(|word| is_shell_operator(word)) {
+    } else if extension.is_empty() && continues_path(&words) {
+        (
+            "a program's path ends at its first space",
+            r#"use both kinds of quotes, as in '"C:\Program Files\a.exe" --fast'"#,
+        )
+    } else if words.iter().any(|word| has_shell_operator(word)) {
         (
             "no shell reads a service's command, so its program would get `&&`, `|` or `>` as an argument",
-            "give each program a service of its own; if the argument is meant, put it in double quotes",
+            "give each program a service, and let it write its own log; quote an argument that is meant",
         )
     } else {
         return None;
@@ -43,7 +55,15 @@ fn split_words(line: &str) -> Vec<&str> {
     words.filter(|word| !word.is_empty()).collect()
 }
 
-fn is_shell_operator(word: &str) -> bool {
-    let word = word.trim_start_matches(['1', '2']);
-    word == ";" || word.starts_with(['&', '|', '<', '>'])
+/// Whether an unquoted path seems to go on to a program's name after a space.
+fn continues_path(words: &[&str]) -> bool {
+    let is_part = |word: &&&str| !word.starts_with(['-', '/', '"']) && !has_drive(word);
+    let mut parts = words[1..].iter().take_while(is_part);
+    has_drive(words[0]) && parts.any(|word| word.to_ascii_lowercase().ends_with(".exe"))
+}
+
+fn has_shell_operator(word: &str) -> bool {
+    let unquoted = word.split('"').next().unwrap_or_default();
+    let unquoted = unquoted.trim_start_matches(['1', '2']);
+    unquoted == ";" || unquoted.starts_with(['&', '|', '<', '>']) || unquoted.contains("&&")
 }

@@ -113,6 +113,11 @@ impl TreeBuilder<'_> {
             ErrorKind::UnknownAnchor => {
                 Some("a string that starts with `*` must be quoted: \"*...\"".to_owned())
             }
+            ErrorKind::UnknownQuotedScalarEscape | ErrorKind::InvalidQuotedScalarHexEscape => {
+                let hint =
+                    r"in double quotes, `\` starts an escape: put the string in single quotes";
+                Some(hint.to_owned())
+            }
             _ if rest.starts_with(RESERVED_STARTS)
                 || line_text.trim_start().starts_with(RESERVED_STARTS)
                 || line_text.contains(": @") =>
