@@ -56,10 +56,14 @@ impl ResourcesApi {
                     version.version.number
                 ));
             }
+            let image = version.version.image.bare();
             let mut steps = upgrade_steps(&parts, version.app.as_deref());
             if view.is_windows(&version.version) {
                 let own = parts.get(..version.image.layers.len());
-                steps.extend(windows_step(own.unwrap_or(&parts)));
+                let step = windows_step(own.unwrap_or(&parts));
+                resource.warnings.extend(step.map(|step| {
+                    format!("a worker before 0.3.0 built the deployed version of {image} or a parent image; {step}")
+                }));
             }
             if let Some(fleet) = fleet.filter(|_| is_old_build(&parts)) {
                 let own = fleet.spec.rollout.iter().flat_map(|policy| &policy.gates);
@@ -72,7 +76,6 @@ impl ResourcesApi {
                     steps.extend(unlimited_fleet_step(version.app.as_deref()));
                 }
             }
-            let image = version.version.image.bare();
             resource.warnings.extend(steps.iter().map(|step| {
                 format!("a worker before 0.3.0 built the deployed version of {image}; {step}")
             }));

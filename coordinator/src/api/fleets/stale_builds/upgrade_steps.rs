@@ -25,8 +25,9 @@ const SYSLOG: &str = "if it has a syslog daemon, that gets secrets unmasked: run
 const UNIT_MEMORY: &str = "on a local cloud with cgroup v2, its units' `MemoryMax` now applies without \
     `local.memory` too: raise a limit that they exceed";
 
-const WINDOWS: &str = "a program in one of its steps may have failed unnoticed: run the pipeline and its \
-    parents again, and list the failures that you intend in `exitCodes`";
+const WINDOWS: &str = "a program may have failed unnoticed, and `packages`, `systemd` and `user` steps did \
+    nothing: remove those, list intended failures in `exitCodes`, and run the parents' pipelines and \
+    then this one again";
 
 const APPROVAL: &str = "no author of an added commit or changed setting can approve the next one: \
     keep another operator";
