@@ -132,8 +132,6 @@ pub async fn roll_back(
         print_note(format!(
             "Rollout {active} has changed no instance, so this only stops it, and fleet {name} keeps running {to}. To leave that release, roll back again."
         ));
-    } else if yes {
-        print_note(format!("Rolling {change}."));
     }
     let question = match fleet.active_rollout.as_str() {
         active if only_stops => format!("Stop rollout {active}?"),
@@ -155,6 +153,9 @@ pub async fn roll_back(
         reason: args.reason.clone(),
     };
     let begun = control::begin_rollout(&client, &request).await?;
+    if yes && !only_stops {
+        print_note(format!("Rolling {change}."));
+    }
     // Other secret versions make another revision of the same plain settings.
     let target = release::release_name(&begun.target, begun.target_revision);
     if is_default && begun.target == request.version && target != to {
