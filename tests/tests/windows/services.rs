@@ -161,7 +161,7 @@ fn status(host: &WindowsHost) -> Result<String> {
         format!("{} {state} {}{cause}", one.name, one.restarts)
     });
     let text = Vec::from_iter(lines).join(", ");
-    Ok(text.replace("; see `oast fleet logs`", ""))
+    Ok(text.replace("; with `azure.logs`, see `oast logs`", ""))
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn parse_service(line: &str, now: Timestamp) -> Option<ServiceReport> {
         restarts,
         last_exit: fields
             .next()
-            .map(|cause| format!("{}; see `oast fleet logs`", one_line(cause))),
+            .map(|cause| format!("{}; with `azure.logs`, see `oast logs`", one_line(cause))),
         restarted_at: (restarts > 0).then_some(exited_at),
         ..ServiceReport::default()
     })
@@ -54,7 +54,7 @@ mod tests {
         assert_eq!(report.revision, Some(7));
         let exited_at = report.services[0].restarted_at;
         assert_eq!(exited_at, Some(Timestamp::from_millis(7500)));
-        let fault = "service queue is failed (exit code 3; see `oast fleet logs`)";
+        let fault = "service queue is failed (exit code 3; with `azure.logs`, see `oast logs`)";
         assert_eq!(report.fault().as_deref(), Some(fault));
         for bad in [
             "",

@@ -198,7 +198,7 @@ function Set-Mode([string] $Mode, [string[]] $Selected = @()) {
     $watch = [Diagnostics.Stopwatch]::StartNew()
     while ($true) {
         foreach ($record in Update-StartedServices | Where-Object { $_.Exits -or $_.State -eq 'failed' }) {
-            throw "the service $($record.Service.Name) exited after it had started ($($record.Cause)); see ``oast fleet logs``"
+            throw "the service $($record.Service.Name) exited after it had started ($($record.Cause)); with ``azure.logs``, see ``oast logs``"
         }
         if ($watch.Elapsed.TotalSeconds -ge $seconds) { break }
         Start-Sleep -Seconds 1
