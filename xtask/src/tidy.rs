@@ -71,6 +71,7 @@ pub fn run(workspace: &CargoWorkspace) -> Result<bool> {
     problems.extend(names::retired_words(&texts));
     problems.extend(docs::check_named_pages(&texts, &paths));
     problems.extend(docs::long_guides(&texts));
+    problems.extend(docs::check_examples(&texts));
     problems.extend(docs::check_links(&texts, &paths));
     problems.extend(arrows::check_direct(workspace));
     problems.extend(arrows::check_transitive(workspace)?);

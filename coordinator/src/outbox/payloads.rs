@@ -61,7 +61,7 @@ pub(super) fn teams_payload(text: &NoticeText, link: &str) -> Value {
     })
 }
 
-/// The event as docs/guides/notifications.md describes it.
+/// The event as docs/reference/notifications.md describes it.
 pub(super) fn webhook_payload(outgoing: &OutgoingNotice<'_>, link: &str) -> Value {
     fn shown(value: Option<&impl ToString>) -> Value {
         value.map(ToString::to_string).into()

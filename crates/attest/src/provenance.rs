@@ -1,6 +1,6 @@
 //! Image provenance: SLSA provenance v1 in an in-toto statement v1.
 //!
-//! Field names follow the specifications. docs/guides/provenance.md defines the `buildType`.
+//! Field names follow the specifications. docs/reference/images.md defines the `buildType`.
 
 use std::collections::BTreeMap;
 

@@ -105,6 +105,7 @@ fn the_complete_files_in_the_readme_and_the_guides_are_valid() {
     for page in [
         "README.md",
         "docs/guides/pipelines.md",
+        "docs/guides/dockerfiles.md",
         "docs/guides/fleets.md",
     ] {
         let text = example(&format!("../{page}"));

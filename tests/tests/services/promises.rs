@@ -1,4 +1,4 @@
-//! The acts of the story that check `docs/guides/promises.md` on both providers.
+//! The acts of the story that check `docs/reference/rollouts.md` on both providers.
 
 use std::time::{Duration, Instant};
 

@@ -23,9 +23,14 @@ const USAGE: i32 = 64;
 const LEAST: usize = 80;
 
 /// Placeholders, and their values after the demo.
-const VALUES: [(&str, &str); 27] = [
+const VALUES: [(&str, &str); 32] = [
     ("CLONE_URL", "http://127.0.0.1:1/acme/shop/_git/site"),
     ("FLEET", "web-prod"),
+    ("shop-prod", "web-prod"),
+    ("shop-staging", "web-prod"),
+    ("shop", "web"),
+    ("shop:1", "web:1"),
+    ("shop:2", "web:2"),
     ("VERSION", "web:2"),
     ("MEMBER", "127.0.0.1:1"),
     ("TEAM", "demo"),
@@ -184,6 +189,7 @@ fn documented() -> Result<BTreeMap<String, bool>> {
             }
             let parts: Vec<&str> = match code {
                 true => line
+                    .trim_start_matches("$ ")
                     .split("  #")
                     .next()
                     .unwrap_or(line)

@@ -15,21 +15,23 @@ const PARTS: [&str; 6] = [
     "tutorial",
 ];
 
-/// The pages that teach. They are read from top to bottom, unlike the others.
-const GUIDES: [&str; 6] = [
+const GUIDES: &str = "docs/guides";
+/// The other pages that teach. They too are read from top to bottom.
+const FIRST_PAGES: [&str; 3] = [
     "README.md",
     "docs/tutorial/production.md",
     "docs/tutorial/concepts.md",
-    "docs/guides/pipelines.md",
-    "docs/guides/fleets.md",
-    "docs/guides/channels.md",
 ];
+/// The most words for each example, in all guides together.
+const WORDS_PER_EXAMPLE_MAX: usize = 100;
 /// The most words in a guide, without its code.
 const GUIDE_WORDS_MAX: usize = 1_500;
 
 /// Checks the length of each guide.
 pub fn long_guides(texts: &[TextFile]) -> Vec<TidyProblem> {
-    let is_guide = |page: &&TextFile| GUIDES.iter().any(|guide| page.path == Path::new(guide));
+    let is_guide = |page: &&TextFile| {
+        page.path.starts_with(GUIDES) || FIRST_PAGES.iter().any(|it| page.path == Path::new(it))
+    };
     let too_long = |page: &TextFile| {
         let lines = prose_lines(&page.text);
         let words = lines.iter().flat_map(|(_, line)| line.split_whitespace());
@@ -40,6 +42,18 @@ pub fn long_guides(texts: &[TextFile]) -> Vec<TidyProblem> {
         (words > GUIDE_WORDS_MAX).then(|| TidyProblem::new(page.path.display().to_string(), what))
     };
     texts.iter().filter(is_guide).filter_map(too_long).collect()
+}
+
+/// Checks that the guides teach by example.
+pub fn check_examples(texts: &[TextFile]) -> Option<TidyProblem> {
+    let guides = || texts.iter().filter(|page| page.path.starts_with(GUIDES));
+    let words = guides().flat_map(|page| page.text.split_whitespace());
+    let fences = words.clone().filter(|word| word.starts_with("```"));
+    let (words, examples) = (words.count(), fences.count() / 2);
+    let what = format!(
+        "has {examples} examples in {words} words, and needs one per {WORDS_PER_EXAMPLE_MAX}; move rules to the reference"
+    );
+    (words > examples * WORDS_PER_EXAMPLE_MAX).then(|| TidyProblem::new(GUIDES.to_owned(), what))
 }
 
 /// Checks the pages and headings that comments, messages, alerts and examples name.
@@ -221,6 +235,16 @@ mod tests {
         ];
         let places: Vec<String> = long_guides(&texts).into_iter().map(|p| p.place).collect();
         assert_eq!(places, ["docs/guides/fleets.md"]);
+    }
+
+    #[test]
+    fn the_guides_need_an_example_for_every_hundred_words() {
+        let has_enough = |words: usize| {
+            let text = format!("```sh\noast\n```\n{}", "word ".repeat(words - 3));
+            let reference = page("docs/reference/keys.md", &"word ".repeat(500));
+            check_examples(&[page("docs/guides/fleets.md", &text), reference]).is_none()
+        };
+        assert!(has_enough(100) && !has_enough(101));
     }
 
     #[test]

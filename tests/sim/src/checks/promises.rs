@@ -1,4 +1,4 @@
-//! The promises of `docs/guides/promises.md`, judged by what the instances answer.
+//! The promises of `docs/reference/rollouts.md`, judged by what the instances answer.
 //!
 //! The ledger says only which rollouts exist and how they ended. What ran, what failed, and who wrote
 //! which commit come from the cloud and the remote. The budget of a batch is checked in `service`.
