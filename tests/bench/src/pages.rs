@@ -201,6 +201,14 @@ impl PageClient {
         Ok(PageClient { address, cookie })
     }
 
+    /// The time from connecting to the last byte of a page.
+    pub async fn response_time(&self, path: &str) -> Result<Duration> {
+        let began = Instant::now();
+        let response = send(&self.address, &format!("GET {path}"), &self.cookie, "").await?;
+        ensure!(response.as_bytes().starts_with(OK), "{path} was not served");
+        Ok(began.elapsed())
+    }
+
     /// The share of a core that the member uses without open pages, and with [`PAGES`] of them.
     pub async fn cost_of_open_pages(&self, paths: &[String]) -> Result<(f64, f64)> {
         let idle = spent(&self.address).await?;
@@ -220,7 +228,7 @@ impl PageClient {
 }
 
 /// Runs one of this directory's scripts with a real browser. Its first argument is the member's URL.
-pub fn run_script(client: &PageClient, script: &str, arguments: &[&str]) -> Result<()> {
+fn run_script(client: &PageClient, script: &str, arguments: &[&str]) -> Result<()> {
     let modules = std::env::var_os("OAST_TOOLS").map(PathBuf::from);
     let modules = modules.as_deref().and_then(Path::parent);
     let Some(modules) = modules.filter(|_| Path::new(CHROMIUM).exists()) else {

@@ -2,6 +2,7 @@
 //! fleets, as its administrator sees it.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use oast_proto::v1;
@@ -11,17 +12,20 @@ use tokio::sync::mpsc;
 
 use super::documents::{self, PIPELINES, SKIPPED_FILE, team_name};
 use super::{apply, drain, start_workers, submit};
-use crate::pages::{PageClient, run_script};
+use crate::pages::PageClient;
 
 const TEAMS: usize = 20;
 const RUNS: usize = 10_000;
 /// The runs of each pipeline that are deployed. The others end after their first task.
 const DEPLOYMENTS: usize = 10;
-const FIRST_PAINT_TARGET_MS: u32 = 100;
+/// The requests for each page.
+const ROUNDS: usize = 7;
+/// The longest that a member may take for one of them, as in `bench teams`.
+const RESPONSE_TARGET: Duration = Duration::from_millis(200);
 /// The share of a core that the open pages may use.
 const OPEN_PAGES_TARGET: f64 = 0.15;
 
-/// Measures the first paint of each page, and the cost of open pages.
+/// Measures the member's time for each page, and the cost of open pages.
 ///
 /// # Errors
 /// The farm failed, or missed a target.
@@ -91,9 +95,17 @@ async fn fill_and_measure(farm: &Farm, leader: usize) -> Result<()> {
     ]);
 
     let client = PageClient::sign_in(farm, leader).await?;
-    let target = FIRST_PAINT_TARGET_MS.to_string();
-    let arguments = [&target].into_iter().chain(&paths).map(String::as_str);
-    let painted = run_script(&client, "first-paint.mjs", &arguments.collect::<Vec<_>>());
+    let mut slowest = Duration::ZERO;
+    for path in &paths {
+        let mut times = Vec::new();
+        for _ in 0..ROUNDS {
+            times.push(client.response_time(path).await?);
+        }
+        times.sort();
+        let (median, longest) = (times[ROUNDS / 2], times[ROUNDS - 1]);
+        println!("  {path:<44} median {median:.1?}, longest {longest:.1?}");
+        slowest = slowest.max(longest);
+    }
     let (idle, open) = client.cost_of_open_pages(&paths).await?;
     println!(
         "200 open pages, {} different ones: {:.0} % of a core, {:.0} % without them",
@@ -101,7 +113,10 @@ async fn fill_and_measure(farm: &Farm, leader: usize) -> Result<()> {
         open * 100.0,
         idle * 100.0
     );
-    painted?;
+    ensure!(
+        slowest <= RESPONSE_TARGET,
+        "a page took {slowest:.0?}, more than {RESPONSE_TARGET:?}"
+    );
     ensure!(
         open - idle <= OPEN_PAGES_TARGET,
         "open pages use more than {:.0} % of a core",
