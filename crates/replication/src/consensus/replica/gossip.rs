@@ -25,8 +25,9 @@ pub(super) const NOTE_TICKS: u64 = 20;
 /// Ticks after which a clock measurement is stale.
 const CLOCK_FRESH_TICKS: u64 = 10 * NOTE_TICKS;
 /// A slower exchange is not a valid measurement: a clock was adjusted meanwhile, or the network
-/// delayed the message.
-const MAX_ROUND_TRIP_MS: i64 = 2_000;
+/// delayed the message. An offset is uncertain by half its round trip, which must not exceed the
+/// permitted skew.
+const MAX_ROUND_TRIP_MS: i64 = 1_000;
 /// Digests retained for comparison.
 const MAX_DIGESTS: usize = 8;
 
@@ -425,6 +426,24 @@ mod tests {
         a.record_gossip(2, &second, 10_880, 5);
         assert_eq!(a.fresh(5), offsets(&[(2, 700)]));
         assert!(a.fresh(5 + CLOCK_FRESH_TICKS + 1).is_empty());
+    }
+
+    #[test]
+    fn a_delayed_message_never_makes_an_equal_clock_look_wrong() {
+        let limit = crate::consensus::options::RaftOptions::default().max_skew_ms;
+        for delay_ms in (0..3_000).step_by(10) {
+            // The request arrived at once, and the reply was read late.
+            let reply = GossipMessage {
+                wall_ms: 10_000,
+                echo_ms: 10_000,
+                echo_received_ms: 10_000,
+                digest: None,
+            };
+            let mut clocks = PeerClocks::default();
+            clocks.record_gossip(2, &reply, 10_000 + delay_ms, 1);
+            let offset = clocks.fresh(1).remove(&2).unwrap_or_default();
+            assert!(offset.unsigned_abs() <= limit, "{delay_ms}: {offset}");
+        }
     }
 
     #[test]
