@@ -611,6 +611,7 @@ pub(super) fn rollout_to_proto(record: &RolloutRecord) -> v1::Rollout {
             .map(|gate| gate.as_str().to_owned())
             .collect(),
         back: rollout.back,
+        rollback: rollout.rollback,
         hooks: hooks_to_proto(&rollout.hooks.list),
         restarts: rollout.restarts.iter().map(ToString::to_string).collect(),
         skipped: rollout.skipped.iter().map(ToString::to_string).collect(),

@@ -19,7 +19,7 @@ use oast_proto::{release, v1};
 
 use crate::command::rollouts::rollout::control::request_plan;
 use crate::command::rollouts::rollout::fetch_rollout;
-use crate::command::rollouts::rollout::unfinished_restart::check_retry;
+use crate::command::rollouts::rollout::retry_check::check_retry;
 use crate::fail::needs_linux;
 
 pub(crate) use self::last_rollback::fetch_last_rollback;

@@ -3,10 +3,10 @@
 pub(crate) mod control;
 mod grid;
 mod mistakes;
+pub(crate) mod retry_check;
 mod review;
 pub(crate) mod rollback;
 mod terraform;
-pub(crate) mod unfinished_restart;
 
 use std::fmt::Write as _;
 use std::io::IsTerminal;

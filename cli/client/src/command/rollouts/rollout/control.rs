@@ -5,8 +5,8 @@ use oast_daemon::random;
 use oast_proto::v1;
 
 use super::mistakes::check_version;
+use super::retry_check::check_retry;
 use super::rollback::warn_of_irreversible_hook;
-use super::unfinished_restart::check_retry;
 use super::{fetch_rollout, resolve_rollout_id};
 use crate::client::FarmClient;
 use crate::command::fleets::fleet::fetch_fleet as get_fleet;

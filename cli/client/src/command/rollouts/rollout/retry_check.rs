@@ -1,6 +1,7 @@
-//! Refuses the retry of a restart that would succeed without restarting its instances.
+//! Refuses a retry that would succeed without doing what its rollout was for.
 //!
-//! A retry rolls out the version again, which replaces no healthy instance that has it.
+//! A retry rolls out the version again. That replaces no healthy instance that has it, and returns to
+//! no earlier settings.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +10,21 @@ use oast_proto::v1;
 use crate::fail::CliError;
 use crate::output::format_count;
 
-/// Fails if this ended rollout is a restart, and its retry would skip instances that it has not
-/// restarted.
+/// Fails if the retry of this ended rollout would do something else.
 pub(crate) fn check_retry(rollout: &v1::Rollout, fleet: &v1::Fleet) -> Result<(), CliError> {
+    if rollout.rollback && rollout.to == fleet.good && rollout.to_revision != fleet.good_revision {
+        let message = format!(
+            "rollout {} is a rollback of settings, and a retry would keep the present ones",
+            rollout.id
+        );
+        let hint = format!("run `oast rollback {}`", rollout.fleet);
+        return Err(CliError::failed(message).hint(hint));
+    }
+    check_restart_is_finished(rollout, fleet)
+}
+
+/// Fails if the retry of a restart would skip instances that it has not restarted.
+fn check_restart_is_finished(rollout: &v1::Rollout, fleet: &v1::Fleet) -> Result<(), CliError> {
     let mut skipped: BTreeSet<&String> = rollout.restarts.iter().collect();
     for batch in rollout.batches.iter().filter(|it| it.phase == "passed") {
         for name in &batch.instances {
@@ -74,6 +87,30 @@ mod tests {
             };
             let result = check_retry(&rollout, &fleet(observed));
             assert_eq!(result.is_ok(), is_retried, "{restarts:?}, {observed}");
+        }
+    }
+
+    #[test]
+    fn a_rollback_of_settings_is_not_retried_as_a_repair_of_the_present_ones() {
+        let fleet = v1::Fleet {
+            good: "web:2".into(),
+            good_revision: 5,
+            ..v1::Fleet::default()
+        };
+        for (to, to_revision, rollback, is_retried) in [
+            ("web:2", 4, true, false),
+            ("web:2", 5, true, true),
+            ("web:1", 4, true, true),
+            ("web:2", 6, false, true),
+        ] {
+            let rollout = v1::Rollout {
+                to: to.into(),
+                to_revision,
+                rollback,
+                ..v1::Rollout::default()
+            };
+            let result = check_retry(&rollout, &fleet);
+            assert_eq!(result.is_ok(), is_retried, "{to}+{to_revision}");
         }
     }
 }
