@@ -176,7 +176,9 @@ fn template_error(packer: &PackerTemplate, message: String, hint: Option<String>
     }
 }
 
-fn multiple_builds_error(packer: &PackerTemplate, read: &LoadedTemplate) -> Diagnostic {
+/// The error of a pipeline whose template does not leave exactly one build.
+#[must_use]
+pub fn multiple_builds_error(packer: &PackerTemplate, read: &LoadedTemplate) -> Diagnostic {
     let names: Vec<&str> = read
         .recipes
         .iter()

@@ -275,6 +275,7 @@ pub fn map_builds(
             is_open: request.given.is_open,
             os: OsFamily::Linux,
             on_azure: false,
+            has_disk_base: false,
             downloads: &request.downloads,
             absent: BTreeSet::new(),
             laid_out: Vec::new(),
@@ -371,6 +372,11 @@ pub fn map_builds(
         }
     }
     report_unmatched_filter(template, request, &names, problems);
+    if chosen.is_empty() && !names.is_empty() && !problems.failed() {
+        let message = "no build in the template is selected";
+        let problem = TemplateProblem::reference(template.start(), message);
+        problems.push(problem.hint("change `only` or `except` to select a build"));
+    }
     report_unused_downloads(template, request, &recipes, problems);
     recipes
 }

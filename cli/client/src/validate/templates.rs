@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use oast_daemon::clock::{Clock, SystemClock};
 use oast_model::document::{Diagnostic, DiagnosticCode, DiagnosticSeverity, yaml};
 use oast_model::pipeline::BakeEngine;
+use oast_packer::bake::multiple_builds_error;
 use oast_packer::{TemplateRequest, build_pattern_error};
 
 use super::ValidationReport;
@@ -45,6 +46,14 @@ fn template_reports(report: &mut ValidationReport) -> Option<Vec<ValidationRepor
     };
     let files = LocalFiles::below_top(top.clone());
     let read = oast_packer::read(&files, SystemClock.wall(), &request);
+    if read.recipes.len() > 1 {
+        let error = multiple_builds_error(packer, &read);
+        report.problems.push(Diagnostic {
+            severity: DiagnosticSeverity::Warning,
+            hint: error.hint,
+            ..error_at_key(report, "template", error.message)
+        });
+    }
     let reports = read.sources.iter().filter_map(|source| {
         let file = top.join(&source.name).display().to_string();
         let own = read.problems.iter().filter(|one| one.file == source.name);
@@ -111,7 +120,8 @@ mod tests {
         let pipeline = "apiVersion: oast/v1\nname: web\nteam: shop\nbake:\n  from: debian-12\n  \
             packer: { template: t.pkr.hcl, FILTER, vars: { word: hello } }\npublish: { image: web, channel: stable }\n";
         let template = format!(
-            "variable \"word\" {{}}\nsource \"null\" \"a\" {{}}\nbuild {{\nsources = [\"null.a\"]\n\
+            "variable \"word\" {{}}\nsource \"null\" \"a\" {{}}\nsource \"null\" \"z\" {{}}\n\
+             build {{ sources = [\"null.z\"] }}\nbuild {{\nsources = [\"null.a\"]\n\
              provisioner \"shell\" {{\n{key} = [\"A=${{var.word}}\"]\ninline = [\"true\"]\n}}\n}}\n"
         );
         fs::write(
@@ -153,8 +163,19 @@ mod tests {
         assert_eq!(messages("t.pkr.hcl", "environment_vars"), [""; 0]);
         let found = messages("t.pkr.hcl", "enviroment_vars").join("\n");
         assert!(
-            found.contains("t.pkr.hcl:6:") && found.contains("warning[OAST-P0101]"),
+            found.contains("t.pkr.hcl:8:") && found.contains("warning[OAST-P0101]"),
             "{found}"
         );
+    }
+
+    #[test]
+    fn a_pipeline_must_select_one_build() {
+        for (filter, expected) in [
+            ("except: ['*']", "no build in the template is selected"),
+            ("only: ['*']", "the template has 2 builds"),
+        ] {
+            let found = messages_with_filter("t.pkr.hcl", "environment_vars", filter).join("\n");
+            assert!(found.contains(expected), "{filter}: {found}");
+        }
     }
 }

@@ -30,7 +30,7 @@ const UNREAD_PATHS: [(&str, &str); 2] = [
         "configure systemd-networkd in /etc/systemd/network",
     ),
     (
-        "/etc/grub.d/",
+        "/etc/grub.d",
         "set kernel arguments in /etc/default/grub, or use a disk image as the base",
     ),
 ];
@@ -46,9 +46,14 @@ pub(super) fn warn_about_kernel_use(
     if mapper.on_azure {
         return;
     }
+    let is_used = |path: &str| {
+        let mut lines = script.lines().map(str::trim_start);
+        lines.any(|line| !line.starts_with('#') && line.contains(path))
+    };
+    let has_disk_base = mapper.has_disk_base;
     for (path, hint) in UNREAD_PATHS
         .iter()
-        .filter(|(path, _)| script.contains(path))
+        .filter(|(path, _)| !has_disk_base && is_used(path))
     {
         let message = format!(
             "{owner} uses {path}, which has no effect in a base that Oast builds from packages"

@@ -47,6 +47,8 @@ pub(super) struct BuildMapper<'a> {
     pub(super) os: OsFamily,
     /// Whether the steps run in an Azure VM.
     pub(super) on_azure: bool,
+    /// Whether the base is a disk image or an installer's result, with its own boot loader and network tools.
+    pub(super) has_disk_base: bool,
     /// Download locations of ISO and disk images, by their names in the template.
     pub(super) downloads: &'a BTreeMap<String, FilePlace>,
     /// Images that have no download location yet.

@@ -139,6 +139,7 @@ pub(super) fn map_source(
             packages.dedup();
             build_start.packages = packages.into_iter().map(str::to_owned).collect();
         }
+        mapper.has_disk_base = matches!(base_image, BaseImage::File(_));
         if let BaseImage::Azure(_) = base_image {
             let size = mapper.text(settings, "vm_size").ok().flatten();
             build_start.sizes = size

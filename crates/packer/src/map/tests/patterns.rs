@@ -125,3 +125,14 @@ fn an_empty_list_of_scripts_is_never_silent() {
         );
     }
 }
+
+#[test]
+fn a_filter_that_leaves_no_build_is_an_error() {
+    let request = TemplateRequest {
+        except: vec!["qemu.*".to_owned()],
+        ..TemplateRequest::default()
+    };
+    let read = read_with("inline = [\"true\"]", request);
+    let found = said(&read).join("\n");
+    assert!(read.failed() && found.contains("no build"), "{found}");
+}

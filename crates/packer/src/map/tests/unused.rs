@@ -289,12 +289,26 @@ fn unset_proxy_variables_leave_the_sandboxs_proxy_in_place() {
 
 #[test]
 fn a_script_that_edits_unread_configuration_is_reported() {
-    let shell = "provisioner \"shell\" {\ninline = [\"sed -i s/a/b/ /etc/network/interfaces\"]\n}";
-    let text = template("qemu", DISK, shell);
-    let files = [("t.pkr.hcl", text.as_str()), ("answers", "x")];
-    let warnings = said(&load(&files, TemplateRequest::default())).join("\n");
-    assert!(
-        warnings.contains("uses /etc/network/interfaces"),
-        "{warnings}"
-    );
+    let debian = "iso_url = \"debian-12.5.0-amd64-netinst.iso\"";
+    let from_packages = BaseImage::Distribution {
+        distribution: BaseDistribution::Debian,
+        release: "12".to_owned(),
+    };
+    for (line, is_disk, is_reported) in [
+        ("sed -i s/a/b/ /etc/network/interfaces", false, true),
+        ("cp 40_own /etc/grub.d", false, true),
+        ("# see /etc/network/interfaces", false, false),
+        ("sed -i s/a/b/ /etc/network/interfaces", true, false),
+    ] {
+        let shell = format!("provisioner \"shell\" {{\ninline = [\"{line}\"]\n}}");
+        let text = template("qemu", if is_disk { DISK } else { debian }, &shell);
+        let request = TemplateRequest {
+            base: (!is_disk).then(|| from_packages.clone()),
+            ..TemplateRequest::default()
+        };
+        let files = [("t.pkr.hcl", text.as_str()), ("answers", "x")];
+        let warnings = said(&load(&files, request)).join("\n");
+        let found = warnings.contains(" uses /etc/");
+        assert_eq!(found, is_reported, "{line}, {is_disk}: {warnings}");
+    }
 }
