@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use oast_dockerfile::{
     DOCKERFILE_BYTES_MAX, DockerfileError, DockerfileExpansion, RepositoryFiles,
 };
-use oast_model::document::{Diagnostic, DiagnosticSeverity};
+use oast_model::document::{Diagnostic, DiagnosticCode, DiagnosticSeverity, yaml};
 use oast_model::pipeline::{self, Pipeline};
 use oast_platform::paths::canonicalize;
 
@@ -88,6 +88,8 @@ pub(super) fn check_dockerfiles(reports: &mut Vec<ValidationReport>) {
             continue;
         }
         let Some(pipeline) = with_default_inputs(&reports[index]) else {
+            let warning = unchecked_files_warning(&reports[index]);
+            reports[index].problems.extend(warning);
             continue;
         };
         let top = repository_top(Path::new(&file), &pipeline);
@@ -115,6 +117,29 @@ pub(super) fn check_dockerfiles(reports: &mut Vec<ValidationReport>) {
 pub(super) fn with_default_inputs(report: &ValidationReport) -> Option<Pipeline> {
     let pipeline = pipeline::parse_pipeline(&report.file, &report.text).value?;
     pipeline::resolve_inputs(&pipeline, &BTreeMap::new()).ok()
+}
+
+/// Says why the Dockerfiles or the template of a valid pipeline were not read.
+fn unchecked_files_warning(report: &ValidationReport) -> Option<Diagnostic> {
+    let pipeline = pipeline::parse_pipeline(&report.file, &report.text).value?;
+    let mut stages = pipeline.bake.stages.iter();
+    let files = match &pipeline.bake.packer {
+        Some(_) => "template was",
+        None if stages.any(|stage| stage.dockerfile.is_some()) => "Dockerfiles were",
+        None => return None,
+    };
+    let (name, _) = pipeline.inputs.iter().find(|(_, input)| input.required)?;
+    let documents = yaml::parse(&report.file, &report.text).documents;
+    let node = documents.first()?.get("inputs")?.get(name)?;
+    Some(Diagnostic {
+        code: DiagnosticCode::InputDeclaration,
+        severity: DiagnosticSeverity::Warning,
+        file: report.file.clone(),
+        place: node.place,
+        path: format!("inputs.{name}"),
+        message: format!("the input `{name}` is required, so the {files} not checked"),
+        hint: Some("a run reports their problems before it bakes".to_owned()),
+    })
 }
 
 /// The top of the repository, as for a push. If only a directory between it and the pipeline file
@@ -241,6 +266,28 @@ mod tests {
             check_dockerfiles(&mut reports);
             assert_eq!(reports.len(), count, "{reports:?}");
             assert_eq!(reports[count - 1].problems, []);
+        }
+    }
+
+    #[test]
+    fn a_required_input_is_named_as_the_reason_for_unchecked_files() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let file = folder.path().join("oast.yaml");
+        for (bake, is_reported) in [
+            ("stages: { web: { dockerfile: Dockerfile } }", true),
+            ("packer: { template: t.pkr.hcl }", true),
+            ("packages: [curl]", false),
+        ] {
+            let pipeline = format!(
+                "apiVersion: oast/v1\nname: web\nteam: shop\ninputs: {{ tag: {{ required: true }} }}\n\
+                 bake: {{ from: debian-12, {bake} }}\npublish: {{ image: web, channel: stable }}\n"
+            );
+            fs::write(&file, pipeline).expect("write");
+            let mut reports = vec![super::super::validate_file(&file)];
+            check_dockerfiles(&mut reports);
+            let mut problems = reports[0].problems.iter().map(ToString::to_string);
+            let found = problems.any(|it| it.contains(":4:") && it.contains("`tag` is required"));
+            assert_eq!(found, is_reported, "{bake}");
         }
     }
 }
