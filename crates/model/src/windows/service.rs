@@ -63,7 +63,32 @@ fn continues_path(words: &[&str]) -> bool {
 }
 
 fn has_shell_operator(word: &str) -> bool {
-    let unquoted = word.split('"').next().unwrap_or_default();
-    let unquoted = unquoted.trim_start_matches(['1', '2']);
-    unquoted == ";" || unquoted.starts_with(['&', '|', '<', '>']) || unquoted.contains("&&")
+    let mut unquoted = word.split('"').step_by(2);
+    word == ";"
+        || word.trim_start_matches(['1', '2']).starts_with('&')
+        || unquoted.any(|part| part.contains(['|', '<', '>']) || part.contains("&&"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_operator_is_found_anywhere_outside_quotes() {
+        for line in [
+            "a.exe>log",
+            "a.exe --x<in",
+            "a.exe|b.exe",
+            r#""C:\a b.exe">log"#,
+        ] {
+            let fault = service_command_fault(line).map(|(why, _)| why);
+            assert!(
+                fault.is_some_and(|why| why.starts_with("no shell")),
+                "{line}"
+            );
+        }
+        for line in [r#"a.exe --filter="a|b""#, r#"a.exe "b > c" d&e"#] {
+            assert_eq!(service_command_fault(line), None, "{line}");
+        }
+    }
 }
