@@ -78,7 +78,7 @@ impl ImagesApi {
                 unseen.extend(fleets.keys().cloned());
             }
             let list = list.unwrap_or_default();
-            if list.iter().all(|package| package.ecosystem.is_none()) {
+            if blob.is_some() && list.iter().all(|package| package.ecosystem.is_none()) {
                 response.unlisted.push(version.to_string());
             }
             for mut package in list.into_iter().filter(|one| query.matches(one)) {

@@ -237,6 +237,11 @@ impl InsightsApi {
                 "the package lists of {count} of the deployed versions are missing or cover only system packages"
             ));
         }
+        if !response.unseen.is_empty() {
+            let fleets = response.unseen.join(", ");
+            let warning = format!("instance state or image contents unknown: {fleets}");
+            results.warnings.push(warning);
+        }
         results.packages = response.packages;
     }
 }

@@ -268,6 +268,42 @@ async fn the_owner_sees_the_fleets_on_an_old_base_and_nothing_else_of_their_team
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_fleet_that_cannot_be_searched_is_named_and_never_called_free_of_a_version() {
+    let teams = Teams::start().await;
+    teams.share(&teams.owner, false).await.unwrap();
+    teams.deploy_web().await;
+    let warnings = async || {
+        let query = "left-pad".to_owned();
+        let mut insights = teams.member.insights(&teams.user);
+        let results = insights.search(v1::SearchRequest { query }).await;
+        results.unwrap().into_inner().warnings.join("\n")
+    };
+    assert!(!warnings().await.contains("web-prod"));
+
+    if let Some(seen) = teams.member.eye.seen.lock().unwrap().as_mut() {
+        seen.instances[0].version = Some("web:7".parse().unwrap());
+    }
+    let find = v1::FindInstancesRequest {
+        package: "left-pad".into(),
+        ..v1::FindInstancesRequest::default()
+    };
+    let found = teams.member.images(&teams.user).find_instances(find).await;
+    // No new bake could give a lost version its list.
+    let unlisted = found.unwrap().into_inner().unlisted;
+    let of_lost_version = warnings().await;
+
+    *teams.member.eye.seen.lock().unwrap() = None;
+    let (_, page) = teams.page(&teams.user, "/images/web/1").await;
+    let facts = (
+        !unlisted.contains(&"web:7".to_owned()),
+        of_lost_version.contains("unknown: web-prod"),
+        warnings().await.contains("unknown: web-prod"),
+        page.contains("unknown for web-prod") && !page.contains("no fleet"),
+    );
+    assert_eq!(facts, (true, true, true, true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_owner_is_told_of_a_fleet_whose_version_the_farm_has_lost() {
     let teams = Teams::start().await;
     teams.share(&teams.owner, false).await.unwrap();

@@ -11,7 +11,7 @@ use oast_proto::v1::images_server::Images;
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
-use super::image::{self, RunningCounts};
+use super::image;
 use crate::api::ApiService;
 use crate::web::fleets::fleet;
 use crate::web::page::{PageContent, error_page};
@@ -66,13 +66,13 @@ pub(crate) async fn load_page(
         Err(status) if against.is_none() && status.code() != Code::Unavailable => None,
         Err(status) => return Err(status),
     };
-    let running = image::count_running_instances(&fleet::load_visible_fleets(api, visitor).await?);
+    let fleets = fleet::load_visible_fleets(api, visitor).await?;
     Ok(version_page(
         name,
         number,
         &version,
         other.as_ref(),
-        &running,
+        &fleets,
     ))
 }
 
@@ -92,10 +92,10 @@ async fn load_without_store(
         .get_image_version(visitor.api_request(request))
         .await?;
     let version = version.into_inner();
-    let running = image::count_running_instances(&fleet::load_visible_fleets(api, visitor).await?);
+    let fleets = fleet::load_visible_fleets(api, visitor).await?;
     let note = html! { p.note { "The packages cannot be shown, because the shared store is unavailable." } };
     Ok(PageContent::new(&version.version, "/images")
-        .with("about", version_header(name, number, &version, &running))
+        .with("about", version_header(name, number, &version, &fleets))
         .with_still("packages", note))
 }
 
@@ -104,10 +104,10 @@ fn version_page(
     number: u32,
     version: &v1::ImageVersion,
     other: Option<&v1::ImageVersion>,
-    running: &RunningCounts,
+    fleets: &[v1::Fleet],
 ) -> PageContent {
     PageContent::new(&version.version, "/images")
-        .with("about", version_header(name, number, version, running))
+        .with("about", version_header(name, number, version, fleets))
         .with_still("difference", changes_section(name, number, version, other))
         .with_still("packages", package_table(version))
 }
@@ -116,9 +116,12 @@ fn version_header(
     name: &str,
     number: u32,
     version: &v1::ImageVersion,
-    running: &RunningCounts,
+    fleets: &[v1::Fleet],
 ) -> Html {
-    let on = image::runs_on(running, &version.version).into_string();
+    let running = image::count_running_instances(fleets);
+    let on = image::runs_on(&running, &version.version).into_string();
+    let unobserved = fleets.iter().filter(|it| !it.observed && it.total > 0);
+    let unobserved: Vec<&str> = unobserved.map(|it| it.name.as_str()).collect();
     html! {
         p.crumb { a href="/images" { "Images" } " / " a href={ "/images/" (name) } { (name) } " / " (number) }
         h1 { (name) " " (number) }
@@ -132,7 +135,11 @@ fn version_header(
             p.problem { (words::render_message(&version.missing_replica)) }
         }
         dl.facts {
-            dt { "Runs in" } dd { @if on.is_empty() { "no fleet" } @else { (Html::from_already_escaped(on)) } }
+            dt { "Runs in" } dd {
+                @if on.is_empty() && unobserved.is_empty() { "no fleet" }
+                @if !unobserved.is_empty() { "unknown for " (unobserved.join(", ")) @if !on.is_empty() { "; " } }
+                (Html::from_already_escaped(on))
+            }
             dt { "Channels" } dd { @if version.channels.is_empty() { "none" } @for channel in &version.channels { span.tag { (channel) } " " } }
             dt { "Base image" } dd { (image::base_image_label(&version.base)) }
             @if !version.parents.is_empty() {
