@@ -362,7 +362,9 @@ pub async fn list_rollouts(
             break;
         }
     }
+    let is_filtered = !request.phases.is_empty() || request.since_ms > 0 || request.until_ms > 0;
     let empty = match fleet.as_str() {
+        _ if is_filtered => "No rollouts match.".to_owned(),
         "" => "There are no rollouts yet.".to_owned(),
         fleet => format!("Fleet {fleet} has no rollouts yet."),
     };

@@ -173,10 +173,20 @@ pub async fn revert_channel(args: &RevertArgs) -> anyhow::Result<ProcessExit> {
     move_channel(&client, args.output, request).await
 }
 
+/// Warns that an image's name stands for one version, where a user may mean all of them.
+pub(super) fn warn_if_bare_name(given: &str, version: &str) {
+    if !given.contains([':', '@']) {
+        print_note(format!(
+            "warning: `{given}` means only its newest version, {version}; `oast image list {given}` shows all"
+        ));
+    }
+}
+
 /// Revokes a version and lists where it runs.
 pub async fn revoke_version(args: &RevokeImageArgs) -> anyhow::Result<ProcessExit> {
     let client = args.connect.client()?;
     let version = fetch_version_summary(&client, &args.version).await?.version;
+    warn_if_bare_name(&args.version, &version);
     let question = match args.rollback {
         true => format!("Revoke {version}, and roll back the fleets that run it?"),
         false => format!("Revoke {version}, and block new builds and rollouts from it?"),
@@ -369,6 +379,7 @@ pub async fn delete_version_or_channel(args: &DeleteImageArgs) -> anyhow::Result
         found => found?,
     };
     let id = version.version.clone();
+    warn_if_bare_name(&args.version, &id);
     let copy = strip_control_sequences(&version.deletable_copy);
     // Scripts have no terminal, and are not asked.
     if !args.keep_copies && !args.yes && !copy.is_empty() && can_ask() {

@@ -7,6 +7,7 @@ use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 
 use super::channel::{self, VersionArgs};
+use super::fetch_version_summary;
 use crate::context::ConnectArgs;
 use crate::fail::CliError;
 use crate::json;
@@ -36,7 +37,13 @@ fn package_argument(text: &str) -> Result<String, &'static str> {
 
 /// Runs `oast image instances`.
 pub async fn find_instances(args: &InstancesArgs) -> anyhow::Result<ProcessExit> {
-    let version = args.version.clone().unwrap_or_default();
+    let client = args.connect.client()?;
+    let mut version = args.version.clone().unwrap_or_default();
+    if !version.is_empty() && !version.contains([':', '@']) {
+        let newest = fetch_version_summary(&client, &version).await?.version;
+        channel::warn_if_bare_name(&version, &newest);
+        version = newest;
+    }
     let Some(package) = &args.package else {
         let args = VersionArgs {
             version,
@@ -45,7 +52,6 @@ pub async fn find_instances(args: &InstancesArgs) -> anyhow::Result<ProcessExit>
         };
         return channel::list_version_instances(&args).await;
     };
-    let client = args.connect.client()?;
     let request = v1::FindInstancesRequest {
         version,
         package: package.clone(),
