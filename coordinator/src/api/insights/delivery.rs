@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use oast_ledger::insights::{DeliveryFigures, FinishedRollout};
 use oast_ledger::state::FleetRecord;
-use oast_model::ids::{RunId, Seq};
+use oast_ledger::status::RolloutOutcome;
+use oast_model::ids::{RolloutId, RunId, Seq};
 use oast_model::names::{FleetName, TeamName};
 use oast_model::principal::AccessVerb;
 use oast_model::time::Timestamp;
@@ -147,8 +148,14 @@ fn rollouts_by_fleet(
         let Some(outcome) = summary.outcome else {
             continue;
         };
+        // A summary does not say whether the settings changed.
+        let record = match (outcome, &summary.new_version) {
+            (RolloutOutcome::Deployed, None) => archive.rollout(RolloutId(id))?,
+            _ => None,
+        };
         let rollout = FinishedRollout {
             outcome,
+            is_repair: record.is_some_and(|record| record.rollout.is_repeat()),
             began: summary.began,
             ended: summary.ended,
             run_started: building_run(view, &summary).and_then(start_of),

@@ -1,5 +1,6 @@
 //! Pipeline histories, comparisons, search and delivery metrics, through the API and the pages.
 
+use oast_ledger::state::Command;
 use oast_proto::v1;
 use tonic::{Code, Status};
 
@@ -182,4 +183,34 @@ async fn delivery_metrics_cover_the_callers_fleets_for_at_most_a_year() {
         .get_delivery_metrics(request(366))
         .await;
     assert_eq!(refused.unwrap_err().code(), Code::InvalidArgument);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollout_of_the_stable_release_is_not_a_deployment() {
+    let member = Member::with_two_teams().await;
+    member.apply(FLEET).await.unwrap();
+    publish(&member, 'a', b"one").await;
+    let conclude = async || {
+        let view = member.farm.read().await.unwrap();
+        let conclude = Command::ConcludeRollout {
+            rollout: *view.rollouts().keys().next().unwrap(),
+            debt: Vec::new(),
+            skipped: Vec::new(),
+            generation: None,
+        };
+        member.lead(conclude).await;
+    };
+    conclude().await;
+    let again = v1::BeginRolloutRequest {
+        request_id: "again".into(),
+        fleet: "web-prod".into(),
+        version: "web:1".into(),
+        ..v1::BeginRolloutRequest::default()
+    };
+    member.fleets(ADMIN).begin_rollout(again).await.unwrap();
+    conclude().await;
+    let request = v1::GetDeliveryMetricsRequest::default();
+    let metrics = member.insights(ADMIN).get_delivery_metrics(request).await;
+    let fleet = metrics.unwrap().into_inner().fleets.remove(0);
+    assert_eq!((fleet.deployments, fleet.changes), (1, 1));
 }

@@ -13,6 +13,8 @@ use crate::status::RolloutOutcome;
 pub struct FinishedRollout {
     /// How it ended.
     pub outcome: RolloutOutcome,
+    /// Whether it succeeded with the release that the fleet already had.
+    pub is_repair: bool,
     /// When it started.
     pub began: Timestamp,
     /// When it ended.
@@ -47,6 +49,8 @@ impl DeliveryFigures {
         let (mut deployed_at, mut failing_since) = (None, None);
         for rollout in rollouts {
             match rollout.outcome {
+                // It changes nothing, but can end a failure.
+                RolloutOutcome::Deployed if rollout.is_repair => {}
                 RolloutOutcome::Deployed => {
                     figures.changes += 1;
                     figures.deployments += 1;
@@ -88,6 +92,7 @@ mod tests {
             let began = number * 100;
             FinishedRollout {
                 outcome: *outcome,
+                is_repair: false,
                 began: Timestamp(began),
                 ended: Timestamp(began + 10),
                 run_started: Some(Timestamp(began - 5)),
