@@ -56,6 +56,11 @@ pub(crate) async fn load_section(
             .map(upkeep_item),
     );
     items.extend(delivery_items(api, visitor).await?);
+    let has_deployed = |fleet: &str, version: &str| {
+        let (view, version) = (api.farm.view(), version.parse());
+        let fleet = view.fleets().get(fleet);
+        version.is_ok_and(|version| fleet.is_some_and(|fleet| fleet.has_deployed(&version)))
+    };
     let failures = failed_branches(pipelines);
     for (pipeline, branch) in failures.iter().take(FAILURES_MAX) {
         let request = v1::GetRunRequest {
@@ -63,7 +68,7 @@ pub(crate) async fn load_section(
         };
         match api.runs.get_run(visitor.api_request(request)).await {
             Ok(run) if is_shown_by_fleet(run.get_ref(), &urgent) => {}
-            Ok(run) if was_deployed_later(run.get_ref(), fleets) => {}
+            Ok(run) if was_deployed_later(run.get_ref(), &has_deployed) => {}
             Ok(run) => items.push(failure_item(pipeline, branch, Some(run.get_ref()))),
             Err(status) if status.code() != Code::NotFound => return Err(status),
             // The run was pruned. Only a default branch stays broken for that long.
@@ -168,15 +173,11 @@ fn is_shown_by_fleet(run: &v1::Run, fleets: &[&v1::Fleet]) -> bool {
 }
 
 /// Whether a run failed in a rollout, and all the fleets that it missed have since got its version.
-fn was_deployed_later(run: &v1::Run, fleets: &[v1::Fleet]) -> bool {
-    let has_version = |name: &str| {
-        let mut fleets = fleets.iter();
-        fleets.any(|fleet| fleet.name == name && fleet.good == run.version)
-    };
+fn was_deployed_later(run: &v1::Run, has_deployed: &impl Fn(&str, &str) -> bool) -> bool {
     let mut missed = run.fleets.iter().filter(|one| one.result != "succeeded");
     !run.version.is_empty()
         && run.fleets.iter().any(|one| one.result == "failed")
-        && missed.all(|one| has_version(&one.fleet))
+        && missed.all(|one| has_deployed(&one.fleet, &run.version))
 }
 
 /// A fleet's status has the reasons of all its conditions, including that of its active rollout.
@@ -255,17 +256,12 @@ mod tests {
             fleets: results.into(),
             ..v1::Run::default()
         };
-        let fleets = |live: &str| {
-            [("qa", "web:2"), ("live", live)].map(|(name, good)| v1::Fleet {
-                name: name.into(),
-                good: good.into(),
-                ..v1::Fleet::default()
-            })
-        };
-        assert!(!was_deployed_later(&run, &fleets("web:1")));
-        assert!(was_deployed_later(&run, &fleets("web:2")));
+        let only_qa = |fleet: &str, _: &str| fleet == "qa";
+        let all = |_: &str, version: &str| version == "web:2";
+        assert!(!was_deployed_later(&run, &only_qa));
+        assert!(was_deployed_later(&run, &all));
         run.fleets.clear();
-        assert!(!was_deployed_later(&run, &fleets("web:2")));
+        assert!(!was_deployed_later(&run, &all));
     }
 
     #[test]

@@ -203,6 +203,29 @@ fn a_dry_run_gives_the_real_answer_and_changes_nothing() {
 }
 
 #[test]
+fn a_version_counts_as_deployed_from_its_success_until_after_its_rollback() {
+    let (world, _) = awaiting_approval();
+    let has_deployed = |world: &World| {
+        let fleet = world.ledger.fleets().get("web-prod").expect("the fleet");
+        fleet.has_deployed(&world.version(2))
+    };
+    assert!(!has_deployed(&world));
+
+    let mut world = deployed();
+    world.push("c2");
+    world.settle();
+    world.farm(Command::BeginRollout {
+        fleet: name("web-prod"),
+        version: None,
+        by_hand: ByHand::default(),
+    });
+    world.settle();
+    let fleet = world.ledger.fleets().get("web-prod").expect("the fleet");
+    assert_eq!(fleet.good, Some(world.version(1)));
+    assert!(has_deployed(&world));
+}
+
+#[test]
 fn a_manual_rollback_is_not_a_deployment() {
     let mut world = deployed();
     world.push("c2");

@@ -124,6 +124,11 @@ impl FleetRecord {
         self.track.good_since.filter(|_| is_good)
     }
 
+    /// Whether a rollout of this version has succeeded here, even if a user has rolled it back since.
+    pub fn has_deployed(&self, version: &VersionRef) -> bool {
+        self.has_run(version) || self.track.knows(version)
+    }
+
     /// The longest period for which the whole fleet ran this version, without its unhealthy time.
     pub fn time_on(&self, version: &VersionRef, now: Timestamp) -> Option<Duration> {
         let current = self
