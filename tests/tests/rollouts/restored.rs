@@ -272,6 +272,11 @@ fn shows_what_is_left(stage: &Stage, expected: &str) -> Result<()> {
         attention.is_some_and(|(_, items)| items.contains(expected)),
         "{board}"
     );
+    let (address, token) = (stage.farm.address(1), stage.farm.token("admin"));
+    for path in ["/", "/fleets", "/delivery"] {
+        let page = http::get_signed_in(&address, token, path)?.body;
+        ensure!(page.contains("The restored state has no fleets"), "{page}");
+    }
     Ok(())
 }
 

@@ -46,6 +46,7 @@ pub(crate) async fn board_section(visitor: &PageVisitor, data: BoardData<'_>) ->
     }
     draw_board(
         data,
+        &super::fleet::no_fleets_note(visitor),
         &|cell, fleet, previous| promote_button(visitor, cell, fleet, previous),
         &|fleet| rollbacks.get(fleet.name.as_str()).cloned().flatten(),
     )
@@ -59,7 +60,12 @@ fn shown_services(data: BoardData<'_>) -> ListPage<'_, v1::BoardService> {
     })
 }
 
-fn draw_board(data: BoardData<'_>, promote: PromoteButton<'_>, rollback: LastRollback<'_>) -> Html {
+fn draw_board(
+    data: BoardData<'_>,
+    no_fleets: &Html,
+    promote: PromoteButton<'_>,
+    rollback: LastRollback<'_>,
+) -> Html {
     let fleets = data.fleets.iter().map(|one| (one.name.as_str(), one));
     let fleets: BTreeMap<&str, &v1::Fleet> = fleets.collect();
     let pipelines = data.pipelines.iter();
@@ -70,9 +76,7 @@ fn draw_board(data: BoardData<'_>, promote: PromoteButton<'_>, rollback: LastRol
     let page = shown_services(data);
     html! {
         div.title { h2 { "Services" } (page.controls("Service, fleet or team")) }
-        @if services.is_empty() {
-            p.empty { "There are no fleets yet. Create one with " code { "oast apply -f fleet.yaml" } "." }
-        }
+        @if services.is_empty() { (no_fleets) }
         ul.board { @for service in &page.items {
             li {
                 @let key = (service.team.as_str(), service.pipeline.as_str());
@@ -290,7 +294,7 @@ mod tests {
             pipelines: &[],
             list: &ListQuery::default(),
         };
-        let text = draw_board(data, &|_, _, _| html! {}, &|_| None).into_string();
+        let text = draw_board(data, &html! {}, &|_, _, _| html! {}, &|_| None).into_string();
         assert_eq!(text.matches("<li><div class=\"stage\">").count(), 2);
         for part in [
             "href=\"/pipelines/pay/site\"",

@@ -42,6 +42,18 @@ pub(crate) async fn load_visible_fleets(
     }
 }
 
+/// What stands in for an empty list. After a restore, fleets that the state lacks may be running.
+pub(crate) fn no_fleets_note(visitor: &PageVisitor) -> Html {
+    let view = visitor.api.farm.view();
+    let mut unknown = view.unknown_fleets();
+    let may_lack_fleets =
+        view.awaits_decision() || unknown.any(|(_, team, _)| visitor.caller.can_view(team));
+    html! { p.empty {
+        @if may_lack_fleets { "The restored state has no fleets." }
+        @else { "There are no fleets yet. Create one with " code { "oast apply -f fleet.yaml" } "." }
+    } }
+}
+
 pub(crate) async fn load_all(
     api: &ApiService,
     visitor: &PageVisitor,
@@ -54,9 +66,7 @@ pub(crate) async fn load_all(
     let body = html! {
         div.title { h1 { "Fleets" } a.count href="/delivery" { "Delivery metrics" } }
         (page.controls("Fleet or team"))
-        @if fleets.is_empty() {
-            p.empty { "No fleets yet. " code { "oast apply -f fleet.yaml" } " creates one." }
-        }
+        @if fleets.is_empty() { (no_fleets_note(visitor)) }
         div.cards { @for fleet in &page.items { (fleet_card(fleet)) } }
         (page.footer())
     };

@@ -37,11 +37,15 @@ pub(crate) async fn load_page(
         .get_delivery_metrics(request)
         .await?
         .into_inner();
-    let table = metrics_table(&metrics, &list.preserving("days", metrics.days.to_string()));
+    let table = metrics_table(
+        visitor,
+        &metrics,
+        &list.preserving("days", metrics.days.to_string()),
+    );
     Ok(PageContent::new("Delivery metrics", "/fleets").with("delivery", table))
 }
 
-fn metrics_table(metrics: &v1::DeliveryMetrics, list: &ListQuery) -> Html {
+fn metrics_table(visitor: &PageVisitor, metrics: &v1::DeliveryMetrics, list: &ListQuery) -> Html {
     let page = list.select(&metrics.fleets, TABLE_ROWS, |fleet| {
         format!("{} {}", fleet.team, fleet.fleet)
     });
@@ -52,7 +56,7 @@ fn metrics_table(metrics: &v1::DeliveryMetrics, list: &ListQuery) -> Html {
             a href={ "/delivery?days=" (days) } aria-current=[(days == metrics.days).then_some("true")] { (days) " days" }
         } } }
         @if metrics.truncated { p.note { "This period has too many rollouts, so only the newest are counted." } }
-        @if metrics.fleets.is_empty() { p.empty { "There are no fleets yet." } } @else {
+        @if metrics.fleets.is_empty() { (crate::web::fleets::fleet::no_fleets_note(visitor)) } @else {
             table.rows {
                 thead { tr {
                     th { "Fleet" } th.number { "Deployments" } th.number { "Frequency" } th.number { "Lead time" }

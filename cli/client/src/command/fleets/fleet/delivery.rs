@@ -53,7 +53,7 @@ pub async fn run(
     }
     let fleets = metrics.fleets.iter().cloned();
     let fleets: Vec<json::FleetDelivery> = fleets.map(Into::into).collect();
-    let empty = "There are no fleets yet.";
+    let empty = "There are no fleets to measure.";
     output.list(
         &fleets,
         |one| &one.fleet,
