@@ -311,11 +311,9 @@ pub(super) async fn await_teardown(client: &FarmClient, name: &str) -> anyhow::R
     let deadline = SystemClock.monotonic() + TEARDOWN_MAX;
     let mut is_announced = false;
     loop {
-        let fleet = match super::fleets::fleet::fetch_fleet(client, name).await {
-            Ok(fleet) if fleet.deleting => fleet,
-            Err(status) if status.code() == tonic::Code::Unavailable => return Err(status.into()),
-            // The name now means no fleet, or another one.
-            _ => return Ok(()),
+        let found = super::fleets::fleet::fetch_fleet(client, name).await;
+        let Some(fleet) = fleet_in_teardown(found)? else {
+            return Ok(());
         };
         let hint = format!(
             "run `oast fleet show {name}` to see why, or `oast resource release fleet {name}` to \
@@ -331,6 +329,18 @@ pub(super) async fn await_teardown(client: &FarmClient, name: &str) -> anyhow::R
             print_note(format!("Deleting its scale sets. If that stalls, {hint}."));
         }
         SystemClock.sleep(TEARDOWN_POLL).await;
+    }
+}
+
+/// `None` if the name now means no fleet, or another one. Any other error leaves that open.
+fn fleet_in_teardown(
+    found: Result<v1::Fleet, tonic::Status>,
+) -> Result<Option<v1::Fleet>, tonic::Status> {
+    use tonic::Code::{NotFound, PermissionDenied};
+    match found {
+        Ok(fleet) => Ok(fleet.deleting.then_some(fleet)),
+        Err(status) if matches!(status.code(), NotFound | PermissionDenied) => Ok(None),
+        Err(status) => Err(status),
     }
 }
 
@@ -432,4 +442,19 @@ async fn send_delete(
         print_note(format!("warning: {}", strip_control_sequences(warning)));
     }
     Ok(deleted)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missing_fleet_ends_the_wait_for_its_teardown() {
+        use tonic::Code::{DeadlineExceeded, Internal, NotFound, Unauthenticated};
+        let after = |code: tonic::Code| fleet_in_teardown(Err(tonic::Status::new(code, "")));
+        assert!(matches!(after(NotFound), Ok(None)));
+        for code in [DeadlineExceeded, Internal, Unauthenticated] {
+            assert!(after(code).is_err(), "{code}");
+        }
+    }
 }
