@@ -296,8 +296,8 @@ fn render_report(report: &StatusReport) -> String {
 /// `versions` are the deployed versions that contain the commit.
 fn explain_missing_run(versions: &[&str]) -> String {
     match versions {
-        [] => "This commit has no run. Only the last commit of a push starts a run.\n\
-            If you have not pushed it, push it or use `oast run`.\n"
+        [] => "This commit has no run. Only the last commit of a push to a watched branch or\n\
+            pull request starts one. If you have not pushed it, push it or use `oast run`.\n"
             .to_owned(),
         _ => format!(
             "This commit has no run of its own, but it is part of {}.\n",
@@ -388,8 +388,8 @@ Commit  0965269b1c Fix the \\u{1b}[2Jcart
 Branch  main
 Local   uncommitted changes
 
-This commit has no run. Only the last commit of a push starts a run.
-If you have not pushed it, push it or use `oast run`.
+This commit has no run. Only the last commit of a push to a watched branch or
+pull request starts one. If you have not pushed it, push it or use `oast run`.
 
 No fleet runs a commit of this repository.
 

@@ -134,7 +134,7 @@ reason_codes! {
     "unordered_commit" UnorderedCommit { version: VersionRef, current: VersionRef }
         => "it is unknown whether {version} has a newer commit than {current}";
     "only_published" OnlyPublished { version: VersionRef, fleet: FleetName, cause: Box<EndReason> }
-        => "published, but not deployed: {cause}; to deploy it anyway, run `oast rollout start {fleet} {version}`";
+        => "published, but not deployed to `{fleet}`: {cause}; to deploy it anyway, run `oast rollout start {fleet} {version}`";
     "behind_hook" BehindHook { version: VersionRef, fleet: FleetName, hook: String }
         => "{version} lacks the commit for which the irreversible hook `{hook}` ran; to deploy it anyway, run `oast rollout start {fleet} {version}`";
     "settings_corrected" SettingsCorrected { by: String } => "{by} corrected its settings before it began";

@@ -655,7 +655,8 @@ fn a_head_that_names_a_later_fleet_is_published_and_does_not_fail() {
         let run = run_of_push(&mut world, "c2");
         let reason = run.reason.expect("it has ended").to_string();
         assert_eq!(run.ending, Some(EndStatus::Succeeded), "{reason}");
-        let expected = "published, but not deployed: fleet `later` is not in the restored state";
+        let expected =
+            "published, but not deployed to `later`: fleet `later` is not in the restored state";
         assert!(reason.starts_with(expected), "{reason}");
         assert_eq!(serving(&world), [1; 3]);
 
