@@ -145,6 +145,11 @@ impl InstanceView {
     }
 }
 
+/// Whether an instance's note only says how the local cloud started it, and names no problem.
+pub fn is_boot_mode(note: &str) -> bool {
+    matches!(note, "own init" | "enabled units")
+}
+
 /// What connects an instance with its logs. Empty for a provider that collects none.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceLogs {

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use maud::{Html, html};
+use oast_model::fleet::is_boot_mode;
 use oast_model::resource::HealthSpec;
 use oast_proto::v1;
 use oast_proto::v1::fleets_server::Fleets as _;
@@ -186,9 +187,9 @@ fn log_by_machine(log: &v1::FleetLogLines, problem: Option<&str>) -> Html {
 
 /// The local provider's note is the boot mode, unless the instance has a problem.
 fn note_label(note: &str) -> &'static str {
-    match note {
-        "own init" | "enabled units" => "Boot mode",
-        _ => "Details",
+    match is_boot_mode(note) {
+        true => "Boot mode",
+        false => "Details",
     }
 }
 

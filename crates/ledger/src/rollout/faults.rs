@@ -3,7 +3,9 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use oast_model::fleet::{InstanceView, ObservedFleet, ReleaseFigures, ServiceReport};
+use oast_model::fleet::{
+    InstanceState, InstanceView, ObservedFleet, ReleaseFigures, ServiceReport, is_boot_mode,
+};
 use oast_model::time::Timestamp;
 
 use crate::state::{BatchPhase, FaultReport, FleetFault, FleetRecord, Rollout};
@@ -190,12 +192,17 @@ impl<'a> ExaminedFleet<'a> {
             service.last_error.clone()
         });
         let of_check = || {
-            let view = absent().find(|view| !view.note.is_empty())?;
+            let view = absent().find(|view| !view.note.is_empty() && !is_boot_mode(&view.note))?;
             Some(format!("instance {}: {}", view.name, view.note))
         };
+        let of_start = || {
+            let view = absent().find(|view| view.state == InstanceState::Creating)?;
+            Some(format!("instance {} is starting", view.name))
+        };
+        let line = of_exit.or_else(|| self.logged_error());
         Some(FaultReport {
             fault: FleetFault::OutOfService { serving, total },
-            line: of_exit.or_else(|| self.logged_error()).or_else(of_check),
+            line: line.or_else(of_check).or_else(of_start),
         })
     }
 

@@ -183,6 +183,30 @@ fn an_outage_gives_one_message_with_its_cause_and_the_way_back_and_one_at_its_en
 }
 
 #[test]
+fn the_boot_mode_of_an_instance_is_not_given_as_its_error() {
+    use oast_model::fleet::InstanceState::{Creating, Running};
+    for (state, note, expected) in [
+        (Running, "own init", None),
+        (Creating, "own init", Some(" is starting")),
+        (Running, "status 500", Some(": status 500")),
+    ] {
+        let mut farm = WatchedFarm::new();
+        farm.break_instances(3);
+        for view in &mut farm.world.seen.instances {
+            (view.state, view.note) = (state, note.to_owned());
+        }
+        farm.pass(11);
+        let text = farm.last_text();
+        let error = text.lines().find(|line| line.starts_with("Error: "));
+        let is_expected = match (error, expected) {
+            (Some(error), Some(end)) => error.ends_with(end),
+            (error, expected) => error == expected,
+        };
+        assert!(is_expected, "{text}");
+    }
+}
+
+#[test]
 fn no_rollback_is_advised_after_a_rollback_or_for_a_lost_provider() {
     let mut farm = WatchedFarm::new();
     farm.world.seen.error = Some("connection refused".to_owned());
