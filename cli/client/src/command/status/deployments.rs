@@ -61,10 +61,10 @@ impl FleetDeployment {
 
 /// The reason of an outage, and the known obstacles of a fleet that has a version.
 fn fleet_warnings(fleet: &v1::Fleet) -> Vec<String> {
-    let outage = fleet
-        .status
-        .iter()
-        .filter(|status| ["down", "degraded", "failing", "unknown"].contains(&&*status.state));
+    // A rollback outranks the fault that it is for, which its reason still names.
+    let states = ["down", "degraded", "failing", "unknown", "rolling_back"];
+    let status = fleet.status.iter();
+    let outage = status.filter(|status| states.contains(&&*status.state));
     let obstacles = fleet.warnings.iter().filter(|_| !fleet.good.is_empty());
     outage
         .map(|status| &status.reason)
@@ -330,6 +330,18 @@ mod tests {
             instances: instances.collect(),
             ..v1::Fleet::default()
         }
+    }
+
+    #[test]
+    fn a_fault_stays_a_warning_while_its_release_is_rolled_back() {
+        let reason = "rollback to web:1 by ann; web:2 failed 9 of 9 requests";
+        let mut fleet = fleet("prod", "web:1", &["web:2"]);
+        fleet.status = Some(v1::StatusSummary {
+            state: "rolling_back".into(),
+            level: "warning".into(),
+            reason: reason.into(),
+        });
+        assert_eq!(fleet_warnings(&fleet), [reason]);
     }
 
     #[test]
