@@ -141,6 +141,7 @@ pub async fn roll_back(
     if !confirm_action(&question, yes)? {
         return Ok(DECLINED);
     }
+    let undoes_settings = is_default && version == fleet.target && active.is_empty();
     let request = v1::BeginRolloutRequest {
         request_id: random::request_id(),
         fleet: name.to_owned(),
@@ -164,7 +165,13 @@ pub async fn roll_back(
         ));
     }
     let exit = control::follow_begun(&client, output, begun, true, args.detach).await?;
-    if exit == ProcessExit::Ok && !only_stops && fleet.frozen.is_none() && output.is_text() {
+    let has_advice = exit == ProcessExit::Ok && !only_stops && output.is_text();
+    if has_advice && undoes_settings {
+        print_note(format!(
+            "Later runs keep the restored settings, so correct the fleet's file. To try the others again: oast rollout start {name} {} --again",
+            request.version
+        ));
+    } else if has_advice && fleet.frozen.is_none() {
         let question =
             format!("The next run deploys again. Freeze fleet {name} until the fault is fixed?");
         if !yes && ask_yes_no(&question)? == Some(true) {
