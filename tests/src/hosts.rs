@@ -257,11 +257,11 @@ impl Hosts {
         self.up()
     }
 
-    /// Lets a host reach Debian's archive through the bridge. Hosts have no other way out.
+    /// Lets these hosts reach Debian's archive through the bridge. Hosts have no other way out.
     ///
     /// # Errors
     /// It was called before.
-    pub async fn connect_archive(&self, name: &str) -> Result<()> {
+    pub async fn connect_archive(&self, names: &[&str]) -> Result<()> {
         tokio::spawn(pass_on(TcpListener::bind("10.77.0.1:80").await?));
         // As in Debian's cloud images.
         let script = format!(
@@ -270,7 +270,8 @@ impl Hosts {
             . /etc/os-release
             echo deb mirror+file:///etc/apt/mirrors.list $VERSION_CODENAME main > /etc/apt/sources.list"
         );
-        self.on(name, &script).map(drop)
+        let mut names = names.iter();
+        names.try_for_each(|name| self.on(name, &script).map(drop))
     }
 
     /// The network of a host.

@@ -17,7 +17,7 @@ const ASKERS: u32 = 8;
 pub struct Traffic {
     over: Arc<AtomicBool>,
     good: Arc<AtomicU64>,
-    failures: Arc<Mutex<Vec<String>>>,
+    failures: Arc<Mutex<Vec<Result<http::Answer>>>>,
     began: Instant,
 }
 
@@ -59,7 +59,7 @@ impl Traffic {
                         }
                         other => {
                             let mut failures = failures.lock().expect("nobody panics with it");
-                            failures.push(format!("{other:?}"));
+                            failures.push(other);
                         }
                     }
                     next += pace;
@@ -85,6 +85,15 @@ impl Traffic {
             failures.len()
         );
         Ok(())
+    }
+
+    /// The requests that have failed since the last call.
+    ///
+    /// # Panics
+    /// A visitor's thread has panicked.
+    #[must_use]
+    pub fn take_failures(&self) -> Vec<Result<http::Answer>> {
+        std::mem::take(&mut self.failures.lock().expect("nobody panics with it"))
     }
 
     /// Ends it, and says how many were answered and how many that is a second.

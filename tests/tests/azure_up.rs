@@ -64,7 +64,7 @@ async fn provide_site(
     };
     let site = AzureSite::new(&media, machines, ports.at(0)).await?;
     site.cloud.sim.world().settings.network = ports.loopback_network();
-    site.hosts.connect_archive("m1").await?;
+    site.hosts.connect_archive(&["m1"]).await?;
     Ok(Some((site, oast)))
 }
 

@@ -50,7 +50,7 @@ async fn one_host_serves_https_through_a_change_a_reboot_and_a_restore() -> Resu
         let script = format!("echo '{NAMES}' >> /etc/hosts; apt-get install -y /root/oast_*.deb");
         hosts.on(name, &script)?;
     }
-    hosts.connect_archive("s1").await?;
+    hosts.connect_archive(&["s1"]).await?;
     let result = follow_page(&mut hosts);
     result.with_context(|| {
         let logs = hosts.on(

@@ -3,8 +3,8 @@
 use anyhow::Result;
 
 use crate::command::{cargo_command, display_command, run_to_completion};
-use crate::test;
 use crate::workspace::{CargoProfile, CargoWorkspace};
+use crate::{dist, test};
 
 /// Measures the cost of a scheduling decision at the farm's design size.
 pub fn measure_scheduling(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
@@ -48,6 +48,15 @@ pub fn measure_boot(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
 /// Measures the time from a push to a canary on the simulated Azure.
 pub fn measure_canary(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     run_farm_bench(workspace, "canary", args)
+}
+
+/// Uses a farm from the Debian package for hours, and checks requests, messages and resources.
+pub fn measure_endurance(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
+    test::provide_host_tools()?;
+    let mut bench = build_bench(workspace, "endurance")?;
+    dist::run(workspace, &["--no-image"])?;
+    bench.env("OAST_PACKAGE", dist::latest_debian_package(workspace)?);
+    run_to_completion(bench.args(args))
 }
 
 /// Compares three members with well-known systems, in one run.

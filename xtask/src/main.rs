@@ -78,6 +78,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   bench bakes      bakes beside those of the newest release; --rounds N (10), --from, --old
   bench boot       what booting adds to a machine step; --rounds N
   bench canary     from a push to a canary on the simulated Azure, in real time; needs root; --rounds N
+  bench endurance [--minutes N] [--seed N]
+                   120 minutes of pushes, faults, rollbacks and kills on an installed farm; needs root
   bench tree       one changed line in 20,000 files, beside BuildKit; needs Docker; --rounds N
   bench memory     memory of members after 10 runs of 400 steps
   bench pages      pages in a real browser, and what open ones cost, also with 10,000 runs and 200 fleets
@@ -119,6 +121,7 @@ fn main() -> ExitCode {
         ["bench", "bakes", args @ ..] => upgrade::compare_bakes(&workspace, args),
         ["bench", "boot", args @ ..] => bench::measure_boot(&workspace, args),
         ["bench", "canary", args @ ..] => bench::measure_canary(&workspace, args),
+        ["bench", "endurance", args @ ..] => bench::measure_endurance(&workspace, args),
         ["bench", "memory"] => bench::measure_memory(&workspace),
         ["bench", "pages"] => bench::measure_pages(&workspace),
         ["bench", "rollout", args @ ..] => bench::measure_rollout(&workspace, args),

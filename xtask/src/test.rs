@@ -186,6 +186,18 @@ pub fn browser_tools(workspace: &CargoWorkspace) -> Result<PathBuf> {
     judges::provide(workspace, &judges::TOOLS)
 }
 
+/// Installs what it takes to build the Debian package and to boot hosts with systemd.
+pub fn provide_host_tools() -> Result<()> {
+    let tools = [
+        &needs::NSPAWN,
+        &needs::IP,
+        &needs::SHLIBDEPS,
+        &needs::E2FSPROGS,
+        &needs::GIT,
+    ];
+    needs::provide(&tools).map(drop)
+}
+
 /// The variable that tells tests where Docker's registry is, unless that is installed.
 pub fn registry_variable(workspace: &CargoWorkspace) -> Result<Option<(&'static str, PathBuf)>> {
     let folder = unpacked::provide(workspace, &unpacked::REGISTRY)?;

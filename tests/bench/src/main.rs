@@ -1,5 +1,5 @@
-//! `cargo xtask bench coordinator`, `apps`, `bakes`, `boot`, `canary`, `pages`, `rollout`, `scale`,
-//! `store` and `teams`, `upgrade` and `record farm`, each in a module of its name. The first: three
+//! `cargo xtask bench coordinator`, `apps`, `bakes`, `boot`, `canary`, `endurance`, `pages`, `rollout`,
+//! `scale`, `store` and `teams`, `upgrade` and `record farm`, each in a module of its name. The first: three
 //! members beside three etcd servers and PostgreSQL with two synchronous standbys, on one machine, in
 //! one run, interleaved.
 //!
@@ -20,6 +20,7 @@ mod bakes;
 mod boot;
 mod canary;
 mod claim;
+mod endurance;
 mod etcd_wire;
 mod load;
 mod memory;
@@ -49,6 +50,7 @@ const STREAMS: usize = 16;
 /// Submissions a second while starts are timed.
 const STARTS: u32 = 500;
 const USAGE: &str = "usage: oast-bench coordinator [--only starts|unary|streamed] [--oast FILE] [--seconds N] [--rounds N] [--clients N,N..]
+       oast-bench endurance [--minutes N] [--seed N] [--oast FILE]
        oast-bench store [--only account|far|collection] [--oast FILE] [--rounds N]
        oast-bench teams [--teams N] [--oast FILE]";
 
@@ -67,6 +69,9 @@ struct Options {
     clients: Vec<usize>,
     /// The one number of teams that is wanted.
     teams: Option<usize>,
+    /// How long `endurance` runs, and what decides its actions.
+    duration: Duration,
+    seed: u64,
 }
 
 /// What can be measured by itself.
@@ -131,6 +136,10 @@ async fn main() -> Result<()> {
         Some("canary") => {
             let options = options(args)?;
             return canary::push_to_canary(&options.oast, options.rounds).await;
+        }
+        Some("endurance") => {
+            let options = options(args)?;
+            return endurance::endurance(&options.oast, options.duration, options.seed).await;
         }
         Some("memory") => return memory::memory(&options(args)?.oast).await,
         Some("store") => return store::store(&options(args)?).await,
@@ -308,6 +317,7 @@ fn options(args: Vec<String>) -> Result<Options> {
                 | "boot"
                 | "canary"
                 | "coordinator"
+                | "endurance"
                 | "memory"
                 | "pages"
                 | "record"
@@ -331,6 +341,8 @@ fn options(args: Vec<String>) -> Result<Options> {
         rounds: 3,
         clients: vec![1, 16, 128, 1000],
         teams: None,
+        duration: Duration::from_hours(2),
+        seed: 1,
     };
     while let Some(name) = args.next() {
         let value = args.next().context(USAGE)?;
@@ -351,6 +363,8 @@ fn options(args: Vec<String>) -> Result<Options> {
             "--old" => options.old = value.into(),
             "--to" => options.to = value.into(),
             "--seconds" => options.time = Duration::from_secs(value.parse()?),
+            "--minutes" => options.duration = Duration::from_mins(value.parse()?),
+            "--seed" => options.seed = value.parse()?,
             "--teams" => options.teams = Some(value.parse()?),
             "--rounds" => options.rounds = value.parse()?,
             "--clients" => {

@@ -41,7 +41,7 @@ async fn a_farm_is_installed_by_typing_what_the_page_says() -> Result<()> {
     };
     let hosts = media.boot(&["m1", "m2", "m3", "m4", "m5", "s1"], &["w1", "w2"])?;
     give_tarball(&hosts, &media.package)?;
-    hosts.connect_archive("w1").await?;
+    hosts.connect_archive(&["w1"]).await?;
     hosts.write("op", "/tmp/cwd", "/root")?;
     let mut sections = sections(&fs::read_to_string(need::workspace().join(PAGE))?);
     sections.retain(|(_, lines)| !lines.is_empty());
