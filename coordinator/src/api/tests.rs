@@ -9,7 +9,7 @@ mod diagnosis;
 mod expiry;
 mod extremes;
 mod figures;
-mod group;
+pub(crate) mod group;
 mod hosted;
 mod hosted_in_ledger;
 mod insights;
@@ -443,6 +443,18 @@ impl Member {
         panic!("the audit log was never signed");
     }
 
+    /// Ends the oldest open rollout as if its batches had succeeded.
+    pub(crate) async fn conclude_rollout(&self) {
+        let view = self.farm.read().await.unwrap();
+        let conclude = Command::ConcludeRollout {
+            rollout: *view.rollouts().keys().next().unwrap(),
+            debt: Vec::new(),
+            skipped: Vec::new(),
+            generation: None,
+        };
+        self.lead(conclude).await;
+    }
+
     /// Writes as the leader.
     pub(crate) async fn lead(&self, command: Command) -> CommandReply {
         let request = CommandRequest {
@@ -537,7 +549,7 @@ impl Member {
         InsightsClient::with_interceptor(self.channel.clone(), Shown(token.into()))
     }
 
-    fn fleets(&self, token: &str) -> FleetsClient<Authenticated> {
+    pub(crate) fn fleets(&self, token: &str) -> FleetsClient<Authenticated> {
         FleetsClient::with_interceptor(self.channel.clone(), Shown(token.into()))
     }
 }

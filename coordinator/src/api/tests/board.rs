@@ -23,16 +23,6 @@ async fn active_rollout(member: &Member) -> String {
     view.rollouts().keys().next().unwrap().to_string()
 }
 
-async fn conclude(member: &Member) {
-    let conclude = Command::ConcludeRollout {
-        rollout: active_rollout(member).await.parse().unwrap(),
-        debt: Vec::new(),
-        skipped: Vec::new(),
-        generation: None,
-    };
-    member.lead(conclude).await;
-}
-
 async fn board(member: &Member, token: &str) -> Vec<v1::BoardService> {
     let asked = v1::GetBoardRequest::default();
     let answer = member.fleets(token).get_board(asked).await;
@@ -57,17 +47,17 @@ async fn the_board_orders_fleets_and_counts_the_pushes_between_them() {
     let member = two_fleets().await;
     let cookie = sign_in(&member, ADMIN).await;
     publish(&member, 'a', b"first").await;
-    conclude(&member).await;
+    member.conclude_rollout().await;
     assert!(
         page(&member, &cookie, "/")
             .await
             .contains("Promote web:1 to live")
     );
     submit(&member, &cookie, "promote-version", "on=live&version=web:1").await;
-    conclude(&member).await;
+    member.conclude_rollout().await;
     for (commit, disk) in [('b', b"second"), ('c', b"third!")] {
         publish(&member, commit, disk).await;
-        conclude(&member).await;
+        member.conclude_rollout().await;
     }
 
     let services = board(&member, ADMIN).await;
@@ -90,7 +80,7 @@ async fn the_board_orders_fleets_and_counts_the_pushes_between_them() {
 async fn an_approval_is_one_incident_and_its_page_states_both_effects() {
     let member = two_fleets().await;
     publish(&member, 'a', b"first").await;
-    conclude(&member).await;
+    member.conclude_rollout().await;
     let gated = format!("{PIPELINE}    gates: [{{ approval: {{ when: before }} }}]\n");
     publish_pipeline(&member, 'b', b"second", &gated).await;
     *member.eye.seen.lock().unwrap() = Some(ObservedFleet {
@@ -128,7 +118,7 @@ async fn the_rollback_dialog_offers_five_good_releases_and_leaves_a_banner() {
     let member = two_fleets().await;
     for commit in '1'..='8' {
         publish(&member, commit, commit.to_string().as_bytes()).await;
-        conclude(&member).await;
+        member.conclude_rollout().await;
     }
     let revoke = Command::RevokeVersion {
         version: "web:6".parse().unwrap(),
@@ -143,7 +133,7 @@ async fn the_rollback_dialog_offers_five_good_releases_and_leaves_a_banner() {
 
     let fields = "on=web-prod&version=web:5&reason=slow+checkout";
     submit(&member, &cookie, "roll-back", fields).await;
-    conclude(&member).await;
+    member.conclude_rollout().await;
     let text = page(&member, "", "/fleets/web-prod").await;
     let banner = "Rolled back to web:5 by admin: slow checkout";
     assert!(text.contains(banner), "{text}");
@@ -155,7 +145,7 @@ async fn the_rollback_dialog_offers_five_good_releases_and_leaves_a_banner() {
 async fn a_rejected_release_says_so_in_its_reason() {
     let member = two_fleets().await;
     publish(&member, 'a', b"first").await;
-    conclude(&member).await;
+    member.conclude_rollout().await;
     let gated = format!("{PIPELINE}    gates: [{{ approval: {{ when: before }} }}]\n");
     publish_pipeline(&member, 'b', b"second", &gated).await;
     let id = active_rollout(&member).await;
@@ -177,11 +167,11 @@ async fn the_promote_dialog_warns_of_a_version_that_the_fleet_rolled_back() {
     let cookie = sign_in(&member, ADMIN).await;
     for (commit, version) in [('a', "web:1"), ('b', "web:2")] {
         publish(&member, commit, version.as_bytes()).await;
-        conclude(&member).await;
+        member.conclude_rollout().await;
         assert!(!page(&member, &cookie, "/").await.contains("was rejected"));
         let fields = format!("on=live&version={version}");
         submit(&member, &cookie, "promote-version", &fields).await;
-        conclude(&member).await;
+        member.conclude_rollout().await;
     }
     submit(
         &member,
@@ -190,7 +180,7 @@ async fn the_promote_dialog_warns_of_a_version_that_the_fleet_rolled_back() {
         "on=live&version=web:1&reason=slow",
     )
     .await;
-    conclude(&member).await;
+    member.conclude_rollout().await;
     let text = page(&member, &cookie, "/").await;
     let warning = "web:2 was rejected or rolled back on live before.";
     assert!(text.contains(warning), "{text}");
@@ -228,10 +218,10 @@ async fn the_commits_between_two_fleets_include_those_of_a_former_url() {
         };
         let run = run.to_string();
         finish_run_with(&member, &run, run.as_bytes(), PIPELINE, Some(graph.clone())).await;
-        conclude(&member).await;
+        member.conclude_rollout().await;
         if commit == 'a' {
             submit(&member, &cookie, "promote-version", "on=live&version=web:1").await;
-            conclude(&member).await;
+            member.conclude_rollout().await;
         }
     }
     let services = board(&member, ADMIN).await;

@@ -56,7 +56,7 @@ pub(super) async fn work(member: &Member, run: &str, outcome: AttemptOutcome) {
 }
 
 /// Brings a run of `main` to a published version whose disk is `disk`.
-pub(super) async fn publish(leader: &Member, commit: char, disk: &[u8]) -> String {
+pub(crate) async fn publish(leader: &Member, commit: char, disk: &[u8]) -> String {
     publish_pipeline(leader, commit, disk, PIPELINE).await
 }
 

@@ -1,6 +1,5 @@
 //! Pipeline histories, comparisons, search and delivery metrics, through the API and the pages.
 
-use oast_ledger::state::Command;
 use oast_proto::v1;
 use tonic::{Code, Status};
 
@@ -190,17 +189,7 @@ async fn a_rollout_of_the_stable_release_is_not_a_deployment() {
     let member = Member::with_two_teams().await;
     member.apply(FLEET).await.unwrap();
     publish(&member, 'a', b"one").await;
-    let conclude = async || {
-        let view = member.farm.read().await.unwrap();
-        let conclude = Command::ConcludeRollout {
-            rollout: *view.rollouts().keys().next().unwrap(),
-            debt: Vec::new(),
-            skipped: Vec::new(),
-            generation: None,
-        };
-        member.lead(conclude).await;
-    };
-    conclude().await;
+    member.conclude_rollout().await;
     let again = v1::BeginRolloutRequest {
         request_id: "again".into(),
         fleet: "web-prod".into(),
@@ -208,7 +197,7 @@ async fn a_rollout_of_the_stable_release_is_not_a_deployment() {
         ..v1::BeginRolloutRequest::default()
     };
     member.fleets(ADMIN).begin_rollout(again).await.unwrap();
-    conclude().await;
+    member.conclude_rollout().await;
     let request = v1::GetDeliveryMetricsRequest::default();
     let metrics = member.insights(ADMIN).get_delivery_metrics(request).await;
     let fleet = metrics.unwrap().into_inner().fleets.remove(0);

@@ -109,14 +109,7 @@ async fn a_page_offers_a_promotion_only_if_it_would_start_and_deleting_its_sourc
     declare("sources: {}").await;
     publish(&member, 'a', b"disk").await;
     assert!(!is_offered(&cookie).await, "it has not succeeded yet");
-    let view = member.farm.read().await.unwrap();
-    let conclude = Command::ConcludeRollout {
-        rollout: *view.rollouts().keys().next().unwrap(),
-        debt: Vec::new(),
-        skipped: Vec::new(),
-        generation: None,
-    };
-    member.lead(conclude).await;
+    member.conclude_rollout().await;
 
     let notes = declare("sources: { repositories: [typo] }").await;
     assert!(notes.contains("has no repository typo"), "{notes}");

@@ -115,14 +115,7 @@ async fn the_plan_for_a_barred_version_names_the_rollout_to_retry() {
 async fn a_rollback_during_a_rollout_returns_to_the_stable_version_at_every_cluster_version() {
     for version in [3, 4] {
         let member = rolling_out().await;
-        let view = member.farm.read().await.unwrap();
-        let conclude = Command::ConcludeRollout {
-            rollout: *view.rollouts().keys().next().unwrap(),
-            debt: Vec::new(),
-            skipped: Vec::new(),
-            generation: None,
-        };
-        member.lead(conclude).await;
+        member.conclude_rollout().await;
         super::group::publish(&member, 'b', b"second disk").await;
         if version == 4 {
             member.lead(Command::RaiseVersion { to: 4 }).await;

@@ -86,14 +86,7 @@ impl Teams {
     async fn deploy_web(&self) {
         let file = PIPELINE.replace("debian-12", "{ image: ads/golden, channel: stable }");
         publish_pipeline(&self.member, 'b', b"web", &file).await;
-        let view = self.member.farm.read().await.unwrap();
-        let conclude = Command::ConcludeRollout {
-            rollout: *view.rollouts().keys().next().unwrap(),
-            debt: Vec::new(),
-            skipped: Vec::new(),
-            generation: None,
-        };
-        self.member.lead(conclude).await;
+        self.member.conclude_rollout().await;
         let instance = InstanceView {
             name: "a-0".parse().unwrap(),
             version: Some("web:1".parse().unwrap()),
