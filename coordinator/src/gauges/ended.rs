@@ -129,7 +129,10 @@ impl OutcomeMetrics {
             rollout.fleet.as_str(),
             outcome.as_str(),
         ];
-        self.fleet_rollouts.with(&labels).inc();
+        // A repair succeeds, but deploys no change.
+        if outcome != RolloutOutcome::Deployed || !rollout.is_repeat() {
+            self.fleet_rollouts.with(&labels).inc();
+        }
         let outcome = match outcome {
             RolloutOutcome::Deployed => "succeeded",
             RolloutOutcome::RolledBack | RolloutOutcome::Reverted => "rolled_back",

@@ -1,8 +1,9 @@
 use oast_daemon::clock::{SystemClock, with_timeout};
 use oast_ledger::state::CommandReply;
-use oast_proto::v1::CancelRunRequest;
+use oast_proto::v1::{BeginRolloutRequest, CancelRunRequest};
 
 use super::*;
+use crate::api::tests::group::publish;
 use crate::api::tests::{ADMIN, FLEET, Member};
 
 /// How long anything may take.
@@ -18,6 +19,17 @@ async fn end_one(member: &Member, commit: char) {
         ..CancelRunRequest::default()
     };
     member.runs(ADMIN).cancel_run(cancel).await.unwrap();
+}
+
+async fn wait_for_series(metrics: &MetricsRegistry, series: &str) {
+    let clock = SystemClock::shared();
+    let counted = async {
+        while !metrics.render().contains(series) {
+            clock.sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let counted = with_timeout(&*clock, PATIENCE, counted).await;
+    assert!(counted.is_ok(), "{}", metrics.render());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -40,14 +52,8 @@ async fn runs_that_finish_after_counting_starts_are_counted_once() {
     let counting = tokio::spawn(counting);
     end_one(&member, 'b').await;
     end_one(&member, 'c').await;
-    let line = |n: u32| format!("oast_runs_total{{outcome=\"cancelled\",team=\"payments\"}} {n}\n");
-    let counted = async {
-        while !metrics.render().contains(&line(2)) {
-            clock.sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let counted = with_timeout(&*clock, PATIENCE, counted).await;
-    assert!(counted.is_ok(), "{}", metrics.render());
+    let cancelled = "oast_runs_total{outcome=\"cancelled\",team=\"payments\"} 2\n";
+    wait_for_series(&metrics, cancelled).await;
     // Rare events start at zero, so that their first occurrence is an increase.
     for series in [
         "oast_delivery_duration_seconds_count{team=\"payments\"} 0\n",
@@ -56,6 +62,33 @@ async fn runs_that_finish_after_counting_starts_are_counted_once() {
     ] {
         assert!(metrics.render().contains(series), "{series}");
     }
+    shutdown.cancel();
+    counting.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollout_of_the_stable_release_succeeds_but_deploys_nothing() {
+    let member = Member::start().await;
+    member.apply(FLEET).await.unwrap();
+    let (clock, shutdown) = (SystemClock::shared(), CancellationToken::new());
+    let tasks = TaskRegistry::new(clock.clone(), shutdown.clone());
+    let metrics = MetricsRegistry::new();
+    let counting = count_ended_work(&metrics, member.farm.clone(), tasks, shutdown.clone());
+    let counting = tokio::spawn(counting);
+    publish(&member, 'a', b"one").await;
+    member.conclude_rollout().await;
+    let again = BeginRolloutRequest {
+        request_id: "again".into(),
+        fleet: "web-prod".into(),
+        version: "web:1".into(),
+        ..BeginRolloutRequest::default()
+    };
+    member.fleets(ADMIN).begin_rollout(again).await.unwrap();
+    member.conclude_rollout().await;
+    let succeeded = "oast_rollouts_total{outcome=\"succeeded\",team=\"payments\"} 2\n";
+    wait_for_series(&metrics, succeeded).await;
+    let deployed = "{fleet=\"web-prod\",outcome=\"deployed\",team=\"payments\"} 1\n";
+    assert!(metrics.render().contains(deployed), "{}", metrics.render());
     shutdown.cancel();
     counting.await.unwrap();
 }
