@@ -74,6 +74,9 @@ pub mod worker {
     pub mod v1 {
         tonic::include_proto!("oast.worker.v1");
     }
+
+    /// Maximum number of keys in one `FindLayersRequest`.
+    pub const LOOKUP_KEYS_MAX: usize = 1000;
 }
 
 /// Descriptors of every service, for reflection.

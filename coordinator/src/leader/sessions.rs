@@ -20,6 +20,7 @@ use oast_model::ids::{LeaseToken, Seq};
 use oast_model::names::{FleetName, WorkerName};
 use oast_model::site::{check_labels, label_in};
 use oast_model::task::{AttemptOutcome, WorkOutput};
+use oast_proto::worker::LOOKUP_KEYS_MAX;
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::from_worker::Message as From;
 use oast_proto::worker::v1::to_worker::Message as To;
@@ -45,8 +46,6 @@ const OUTBOX: usize = 256;
 const HELLO_DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum slots that a worker may offer.
 const SLOTS_MAX: u32 = 1024;
-/// Maximum layer keys per lookup.
-const KEYS_MAX: usize = 1000;
 
 pub(super) type SessionOutbox = mpsc::Sender<Result<wire::ToWorker, Status>>;
 
@@ -95,9 +94,9 @@ impl Workers for WorkerService {
             token,
             first_step,
         } = request.into_inner();
-        if keys.len() > KEYS_MAX {
+        if keys.len() > LOOKUP_KEYS_MAX {
             return Err(Status::invalid_argument(format!(
-                "at most {KEYS_MAX} keys are allowed at once"
+                "at most {LOOKUP_KEYS_MAX} keys are allowed at once"
             )));
         }
         let view = self

@@ -16,6 +16,7 @@ use oast_model::bake::CachedLayer;
 use oast_model::codec::Packed as _;
 use oast_model::ids::LeaseToken;
 use oast_model::task::BakeLineage;
+use oast_proto::worker::LOOKUP_KEYS_MAX;
 use oast_proto::worker::v1 as wire;
 use oast_proto::worker::v1::workers_client::WorkersClient;
 use tokio::sync::watch;
@@ -83,17 +84,18 @@ impl LayerLookup for RemoteLayerLookup {
         keys: &[Digest],
         token: LeaseToken,
     ) -> BTreeMap<Digest, CachedLayer> {
-        if keys.is_empty() {
-            return BTreeMap::new();
-        }
-        let finding = self.find_with_retries(first_step, keys, token);
-        match with_timeout(&*self.clock, PATIENCE, finding).await {
-            Ok(found) => found,
-            Err(late) => {
-                warn!(error = %error_chain(&late), "Layer lookup failed; cached steps may run again.");
-                BTreeMap::new()
+        let mut layers = BTreeMap::new();
+        for request in lookup_requests(first_step, keys, token) {
+            let finding = self.find_with_retries(request);
+            match with_timeout(&*self.clock, PATIENCE, finding).await {
+                Ok(found) => layers.extend(found),
+                Err(late) => {
+                    warn!(error = %error_chain(&late), "Layer lookup failed; cached steps may run again.");
+                    break;
+                }
             }
         }
+        layers
     }
 
     async fn claim(&self, key: Digest, token: LeaseToken, step: u16) -> LayerClaim {
@@ -144,15 +146,8 @@ impl LayerLookup for RemoteLayerLookup {
 impl RemoteLayerLookup {
     async fn find_with_retries(
         &self,
-        first_step: usize,
-        keys: &[Digest],
-        token: LeaseToken,
+        wire_request: wire::FindLayersRequest,
     ) -> BTreeMap<Digest, CachedLayer> {
-        let wire_request = wire::FindLayersRequest {
-            keys: keys.iter().map(ToString::to_string).collect(),
-            first_step: u32::try_from(first_step).unwrap_or(u32::MAX),
-            token: token.as_u64(),
-        };
         let mut channel = self.channel.clone();
         loop {
             let open = match channel.wait_for(Option::is_some).await {
@@ -175,6 +170,23 @@ impl RemoteLayerLookup {
     }
 }
 
+/// Splits a lookup into requests that the leader accepts.
+fn lookup_requests(
+    first_step: usize,
+    keys: &[Digest],
+    token: LeaseToken,
+) -> Vec<wire::FindLayersRequest> {
+    let first_steps = (first_step..).step_by(LOOKUP_KEYS_MAX);
+    let parts = first_steps.zip(keys.chunks(LOOKUP_KEYS_MAX));
+    parts
+        .map(|(first_step, keys)| wire::FindLayersRequest {
+            keys: keys.iter().map(ToString::to_string).collect(),
+            first_step: u32::try_from(first_step).unwrap_or(u32::MAX),
+            token: token.as_u64(),
+        })
+        .collect()
+}
+
 fn decode_layers(answer: wire::FindLayersResponse) -> BTreeMap<Digest, CachedLayer> {
     let layers = answer.layers.iter().filter_map(|body| {
         let layer = CachedLayer::unpack(body)
@@ -183,4 +195,23 @@ fn decode_layers(answer: wire::FindLayersResponse) -> BTreeMap<Digest, CachedLay
         Some((layer.key, layer))
     });
     layers.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_lookup_is_split_and_keeps_the_step_of_each_key() {
+        let keys = Vec::from_iter((0..2_001_u16).map(|step| Digest::of(&step.to_le_bytes())));
+        let token = LeaseToken::from_u64(7);
+        let requests = lookup_requests(3, &keys, token);
+        let parts = requests.iter().map(|it| (it.first_step, it.keys.len()));
+        assert_eq!(
+            Vec::from_iter(parts),
+            [(3, 1_000), (1_003, 1_000), (2_003, 1)]
+        );
+        assert_eq!(requests[2].keys, [keys[2_000].to_string()]);
+        assert!(lookup_requests(3, &[], token).is_empty());
+    }
 }
