@@ -16,12 +16,14 @@ impl v1::Rollout {
         release_name(&self.from, self.from_revision)
     }
 
-    /// The same for a sentence, which cannot leave it out.
-    pub fn describe_start(&self) -> String {
+    /// `web:1 -> web:2`. A first rollout names only its release: instances may run another one, if
+    /// the fleet was released and declared again.
+    pub fn describe_change(&self) -> String {
+        let new = self.new_release();
         match (self.follows_restore, self.from.is_empty()) {
-            (true, _) => "what ran".to_owned(),
-            (false, true) => "nothing".to_owned(),
-            (false, false) => self.old_release(),
+            (true, _) => format!("what ran -> {new}"),
+            (false, true) => new,
+            (false, false) => format!("{} -> {new}", self.old_release()),
         }
     }
 
@@ -67,6 +69,17 @@ impl v1::Rollout {
     }
 }
 
+impl v1::Fleet {
+    /// Its rollout's status for people, like [`v1::Rollout::shown_stage`].
+    pub fn shown_rollout_status(&self) -> Option<v1::StatusSummary> {
+        let mut status = self.rollout_status.clone()?;
+        if self.rollout_skips_canary && status.state == "canary" {
+            "rolling".clone_into(&mut status.state);
+        }
+        Some(status)
+    }
+}
+
 impl v1::Instance {
     /// The release that the instance has; empty if that is unknown.
     pub fn release_name(&self) -> String {
@@ -92,6 +105,37 @@ mod tests {
                 ..v1::Batch::default()
             };
             assert_eq!(rollout.batch_release(&batch), release);
+        }
+    }
+
+    #[test]
+    fn a_first_rollout_does_not_claim_that_nothing_runs() {
+        for (from, change) in [("", "web:2"), ("web:1", "web:1 -> web:2")] {
+            let rollout = v1::Rollout {
+                from: from.into(),
+                to: "web:2".into(),
+                ..v1::Rollout::default()
+            };
+            assert_eq!(rollout.describe_change(), change);
+        }
+    }
+
+    #[test]
+    fn a_fleet_shows_a_canary_only_if_its_rollout_has_one() {
+        for (state, rollout_skips_canary, shown) in [
+            ("canary", false, "canary"),
+            ("canary", true, "rolling"),
+            ("paused", true, "paused"),
+        ] {
+            let fleet = v1::Fleet {
+                rollout_skips_canary,
+                rollout_status: Some(v1::StatusSummary {
+                    state: state.into(),
+                    ..Default::default()
+                }),
+                ..Default::default()
+            };
+            assert_eq!(fleet.shown_rollout_status().unwrap().state, shown);
         }
     }
 

@@ -422,6 +422,8 @@ pub(super) fn fleet_to_proto(
         rollback_warnings: Default::default(),
         serving: status.serving(),
         revoked: status.revoked.iter().map(ToString::to_string).collect(),
+        rollout_skips_canary: (fleet.active.and_then(|id| ledger.rollouts().get(&id)))
+            .is_some_and(|rollout| rollout.back || rollout.is_restart()),
         rollout_status: status.rollout.map(status_to_proto),
         status: Some(status_to_proto(status.summary)),
     }
@@ -576,13 +578,7 @@ pub(super) fn rollout_to_proto(record: &RolloutRecord) -> v1::Rollout {
         ended: rollout.ended_at.is_some(),
         reason: string_or_empty(rollout.reason.as_ref()),
         reason_code: code_or_empty(rollout.reason.as_ref()),
-        rollback_details: string_or_empty(
-            rollout
-                .reason
-                .as_ref()
-                .and_then(EndReason::rollback_details)
-                .as_ref(),
-        ),
+        rollback_details: rollout.rollback_details().unwrap_or_default(),
         debt: rollout.debt.clone(),
         batches: rollout
             .batches

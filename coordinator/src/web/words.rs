@@ -103,10 +103,13 @@ pub(super) fn fleet_status_reason(
 
 /// A rollout's status.
 pub(super) fn rollout_status_label(rollout: &v1::Rollout) -> Html {
-    rollout
-        .status
-        .as_ref()
-        .map_or_else(|| phase_label(&rollout.phase), status_label)
+    match &rollout.status {
+        Some(status) => status_label(&v1::StatusSummary {
+            state: rollout.shown_stage(&status.state).to_owned(),
+            ..status.clone()
+        }),
+        None => phase_label(rollout.shown_stage(&rollout.phase)),
+    }
 }
 
 /// Renders a message with its commands and names as code, and with links to the runs and rollouts
@@ -397,5 +400,19 @@ mod tests {
         assert!(text.contains("datetime=\"1970-01-01T01:02:03"), "{text}");
         let text = past_time(3_723_000).into_string();
         assert!(text.contains(">1970-01-01 01:02 UTC<"), "{text}");
+    }
+
+    #[test]
+    fn a_restart_is_not_labelled_as_a_canary() {
+        let restart = v1::Rollout {
+            restarts: vec!["a-0".into()],
+            status: Some(v1::StatusSummary {
+                state: "canary".into(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let label = rollout_status_label(&restart).into_string();
+        assert!(label.contains("rolling"), "{label}");
     }
 }

@@ -45,7 +45,7 @@ impl FleetsApi {
         Ok(v1::Board { services })
     }
 
-    /// The version, user and reason of the rollback that was an idle fleet's last rollout.
+    /// The release, user and reason of the rollback that was an idle fleet's last rollout.
     pub(crate) async fn last_rollback(&self, caller: &ApiCaller, fleet: &str) -> Option<String> {
         let view = self.farm.view();
         let fleet = view.fleets().get(fleet)?;
@@ -54,7 +54,7 @@ impl FleetsApi {
             return None;
         }
         let record = self.visible_rollout(&view, id, caller).await.ok()?;
-        record.rollout.reason?.rollback_details()
+        record.rollout.rollback_details()
     }
 }
 

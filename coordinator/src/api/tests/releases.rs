@@ -56,13 +56,7 @@ async fn serving() -> Member {
     set(&member, ADMIN, VALUE.as_bytes()).await.unwrap();
     let app = "app: { needs: [DB], services: { web: { command: serve } } }\n";
     publish_pipeline(&member, 'a', b"disk", &format!("{PIPELINE}{app}")).await;
-    let conclude = Command::ConcludeRollout {
-        rollout: shown(&member).await.active_rollout.parse().unwrap(),
-        debt: Vec::new(),
-        skipped: Vec::new(),
-        generation: None,
-    };
-    member.lead(conclude).await;
+    member.conclude_rollout().await;
     *member.eye.seen.lock().unwrap() = Some(ObservedFleet::default());
     member
 }
@@ -322,4 +316,47 @@ async fn the_refusal_of_a_revoked_version_is_audited() {
         .unwrap_err();
     let record = super::audited::recorded(&member, "deployer", "called Fleets.BeginRollout").await;
     assert!(record.refused.contains("was revoked"), "{record:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_of_settings_names_its_revision_and_can_be_undone() {
+    let member = serving().await;
+    member.apply(&fleet("debug")).await.unwrap();
+    member.conclude_rollout().await;
+    let begin = async |rollback: bool| {
+        let request = v1::BeginRolloutRequest {
+            request_id: format!("rollback-{rollback}"),
+            fleet: "web-prod".into(),
+            version: "web:1".into(),
+            again: true,
+            rollback,
+            ..v1::BeginRolloutRequest::default()
+        };
+        member.fleets(ADMIN).begin_rollout(request).await.unwrap();
+        let revision = shown(&member).await.target_revision;
+        member.conclude_rollout().await;
+        revision
+    };
+    assert_eq!(begin(true).await, 1);
+    let token = format!("Bearer {ADMIN}");
+    for path in ["/", "/fleets/web-prod"] {
+        let (_, page) = http(&member, "GET", path, &[("authorization", &token)], "").await;
+        assert!(page.contains("back to web:1+1 by admin"), "{page}");
+    }
+    assert_eq!(begin(false).await, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fleet_tells_that_its_return_has_no_canary() {
+    let member = serving().await;
+    member.apply(&fleet("debug")).await.unwrap();
+    assert!(!shown(&member).await.rollout_skips_canary);
+    member.conclude_rollout().await;
+    let back = v1::BeginRolloutRequest {
+        request_id: "back".into(),
+        fleet: "web-prod".into(),
+        ..v1::BeginRolloutRequest::default()
+    };
+    member.fleets(ADMIN).begin_rollout(back).await.unwrap();
+    assert!(shown(&member).await.rollout_skips_canary);
 }

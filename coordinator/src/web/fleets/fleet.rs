@@ -211,7 +211,7 @@ fn fleet_facts(fleet: &v1::Fleet, overview: Option<&v1::FleetOverview>) -> Html 
     let since = overview.and_then(|it| fleet.status_since_ms(it));
     // The rollout's state is shown only if it differs from the fleet's.
     let state = fleet.status.as_ref().map(|status| &status.state);
-    let rollout_status = fleet.rollout_status.as_ref();
+    let rollout_status = fleet.shown_rollout_status();
     let rollout_status = rollout_status.filter(|status| Some(&status.state) != state);
     let release = |version: &str, revision: u64| {
         html! {
@@ -248,7 +248,7 @@ fn fleet_facts(fleet: &v1::Fleet, overview: Option<&v1::FleetOverview>) -> Html 
                 dt { "Rollout" }
                 dd {
                     a href={ "/rollouts/" (fleet.active_rollout) } { (fleet.active_rollout) }
-                    @if let Some(status) = rollout_status { " " (words::status_label(status)) }
+                    @if let Some(status) = &rollout_status { " " (words::status_label(status)) }
                 }
             } @else if !fleet.last_rollout.is_empty() {
                 dt { "Last rollout" }

@@ -153,7 +153,7 @@ pub async fn list_fleets(connect: &ConnectArgs, output: OutputArgs) -> anyhow::R
         .await?;
     if output.is_text() {
         for fleet in &mut response.fleets {
-            correct_canary_state(&client, fleet).await;
+            fleet.rollout_status = fleet.shown_rollout_status();
         }
     }
     let empty = match may_lack_fleets(&response) {
@@ -212,7 +212,7 @@ pub async fn show_fleet(
     let client = connect.client()?;
     let mut fleet = fetch_fleet(&client, name).await?;
     if output.is_text() {
-        correct_canary_state(&client, &mut fleet).await;
+        fleet.rollout_status = fleet.shown_rollout_status();
     }
     let (rollback, retry) = match output.is_text() {
         true => (
@@ -258,7 +258,10 @@ async fn watch_fleet(
     let follow_end = follower
         .until_end(None, |event, _| {
             match event {
-                FollowEvent::Fleet(fleet) => {
+                FollowEvent::Fleet(mut fleet) => {
+                    if output.is_text() {
+                        fleet.rollout_status = fleet.shown_rollout_status();
+                    }
                     let fleet = json::Fleet::from(fleet);
                     let mut text = format_fleet_details(&fleet, "", None);
                     if text == last && output.is_text() {
@@ -306,16 +309,6 @@ fn health_summary(fleet: &json::Fleet) -> String {
             .count(),
     };
     format!("{serving}/{}", fleet.total)
-}
-
-/// The API calls every first batch a canary. Only the rollout tells whether it is one.
-async fn correct_canary_state(client: &FarmClient, fleet: &mut v1::Fleet) {
-    if let Some(status) = &mut fleet.rollout_status
-        && status.state == "canary"
-        && let Ok(rollout) = fetch_rollout(client, &fleet.active_rollout).await
-    {
-        status.state = rollout.shown_stage("canary").to_owned();
-    }
 }
 
 /// The active rollout with its own state, or else the outcome of the last one.

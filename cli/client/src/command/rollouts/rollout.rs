@@ -466,8 +466,8 @@ pub async fn abort_rollout(
             .into());
     }
     rollback::warn_of_irreversible_hook(&get_fleet(&client, &before.fleet).await?, &before.from);
-    let (fleet, new, old) = (&before.fleet, before.new_release(), before.describe_start());
-    let question = match before.follows_restore {
+    let (fleet, new, old) = (&before.fleet, before.new_release(), before.old_release());
+    let question = match old.is_empty() {
         true => format!("Abort rollout {id} and leave the instances of fleet {fleet} as they are?"),
         false => format!("Abort rollout {id} and roll fleet {fleet} back from {new} to {old}?"),
     };

@@ -136,12 +136,8 @@ impl ProgressPrinter {
     pub fn rollout(&mut self, rollout: &v1::Rollout) {
         let id = &rollout.id;
         if !self.phases.contains_key(id) {
-            let from = rollout.describe_start();
-            print_note(format!(
-                "rollout {id} of {}: {from} -> {}",
-                rollout.fleet,
-                rollout.new_release()
-            ));
+            let change = rollout.describe_change();
+            print_note(format!("rollout {id} of {}: {change}", rollout.fleet));
             for change in &rollout.settings {
                 print_note(format!("  {}", strip_control_sequences(change)));
             }

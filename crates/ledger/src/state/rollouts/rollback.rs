@@ -28,6 +28,26 @@ impl Rollout {
         let stable = self.from.as_ref().filter(|_| !self.is_repeat());
         stable.filter(|_| !self.rollback)
     }
+
+    /// The release, user and words of the rollback that started or ended it. Its reason has only the
+    /// version, which two releases can share.
+    pub fn rollback_details(&self) -> Option<String> {
+        let code = self.reason.as_ref()?.code()?;
+        let ReasonCode::RollbackRequested { version, by } = &*code else {
+            return None;
+        };
+        let (reached, revision) = match self.phase {
+            RolloutPhase::RollingBack | RolloutPhase::RolledBack => {
+                (self.from.as_ref(), self.settings.from)
+            }
+            _ => (Some(&self.to), self.settings.to),
+        };
+        Some(match reached == Some(version) {
+            true => format!("{} by {by}", revision.of(version)),
+            // Another rollout has taken over.
+            false => format!("{version} by {by}"),
+        })
+    }
 }
 
 impl Ledger {

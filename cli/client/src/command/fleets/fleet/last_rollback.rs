@@ -7,7 +7,7 @@ use tonic::{Code, Status};
 use crate::client::FarmClient;
 use crate::command::rollouts::rollout::fetch_rollout;
 
-/// The version, user and reason of the rollback that was an idle fleet's last rollout; empty if
+/// The release, user and reason of the rollback that was an idle fleet's last rollout; empty if
 /// there is none.
 pub async fn fetch_last_rollback(client: &FarmClient, fleet: &v1::Fleet) -> Result<String, Status> {
     let is_idle = fleet.active_rollout.is_empty();

@@ -152,9 +152,9 @@ pub fn rollout_exit_code(rollout: Option<&v1::Rollout>) -> ProcessExit {
 }
 
 fn draw_grid(rollout: &v1::Rollout, track: &str, fleet: Option<&v1::Fleet>) -> String {
-    let (from, to) = (rollout.describe_start(), rollout.new_release());
+    let (change, to) = (rollout.describe_change(), rollout.new_release());
     let mut text = format!(
-        "{} {}: {from} -> {to}  {}  {}\n{track}\n",
+        "{} {}: {change}  {}  {}\n{track}\n",
         strip_control_sequences(&rollout.fleet),
         rollout.id,
         format_phase(rollout.shown_stage(state_or_phase(rollout.status.as_ref(), &rollout.phase))),
