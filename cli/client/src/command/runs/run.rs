@@ -318,6 +318,14 @@ pub fn print_run_url(connect: &ConnectArgs, output: OutputArgs, id: &str) {
 /// The commands that a user most likely needs after a run has ended.
 pub fn next_steps(run: &v1::Run) -> Option<String> {
     let id = &run.id;
+    // Its last rollout may be a successful one, on another fleet.
+    let failed = run.fleets.iter().find(|fleet| fleet.result == "failed");
+    if let ("failed" | "errored", Some(fleet)) = (run.phase.as_str(), failed) {
+        return Some(match fleet.rollout.as_str() {
+            "" => format!("oast fleet show {}", fleet.fleet),
+            rollout => format!("oast rollout status {rollout}"),
+        });
+    }
     match (
         run.phase.as_str(),
         run.rollouts.last(),

@@ -156,3 +156,28 @@ fn a_shown_run_has_its_inputs() {
     let value = serde_json::to_value(json::RunWithInputs::from(run)).expect("json");
     assert_eq!(value["inputs"]["banner"], "Big sale");
 }
+
+#[test]
+fn the_next_step_of_a_failed_run_concerns_the_fleet_that_failed() {
+    let fleet = |name: &str, result: &str, rollout: &str| v1::RunFleet {
+        fleet: name.into(),
+        result: result.into(),
+        rollout: rollout.into(),
+        ..Default::default()
+    };
+    for (rollout, expected) in [
+        ("", "oast fleet show prod"),
+        ("ro-8", "oast rollout status ro-8"),
+    ] {
+        let run = v1::Run {
+            phase: "failed".into(),
+            rollouts: vec!["ro-9".into()],
+            fleets: vec![
+                fleet("staging", "succeeded", "ro-9"),
+                fleet("prod", "failed", rollout),
+            ],
+            ..Default::default()
+        };
+        assert_eq!(next_steps(&run).as_deref(), Some(expected));
+    }
+}
