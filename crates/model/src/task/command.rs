@@ -213,7 +213,11 @@ impl fmt::Display for CommandEnd {
                     line => write!(f, ": {line}"),
                 }
             }
-            CommandEnd::NotStarted(reason) => write!(f, "did not start: {}", quote(reason)),
+            CommandEnd::NotStarted(reason)
+            | CommandEnd::Cancelled {
+                reason,
+                has_started: false,
+            } => write!(f, "did not start: {}", quote(reason)),
             CommandEnd::Unknown(reason) => {
                 write!(f, "ended with outcome unknown: {}", quote(reason))
             }
@@ -225,4 +229,25 @@ impl fmt::Display for CommandEnd {
 /// The folder of the artifact store with the log of an execution that belongs to no run.
 pub fn command_log_folder(execution: ExecutionId) -> String {
     execution.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_command_that_started_was_stopped() {
+        let cancelled = |has_started: bool| {
+            let reason = "cancelled by ann".into();
+            CommandEnd::Cancelled {
+                reason,
+                has_started,
+            }
+        };
+        assert_eq!(cancelled(true).to_string(), "was stopped: cancelled by ann");
+        assert_eq!(
+            cancelled(false).to_string(),
+            "did not start: cancelled by ann"
+        );
+    }
 }
