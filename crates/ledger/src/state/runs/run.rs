@@ -507,6 +507,12 @@ pub(crate) fn cancel(
     let is_active = |rollout: &RolloutId| ledger.rollouts.contains(rollout);
     let only_waits = ledger.has(Feature::FleetPolicies) && !run.rollouts.iter().any(is_active);
     if run.phase() == RunPhase::RollingOut && !only_waits {
+        // After a restore, the abort would be refused too.
+        if ledger.has(Feature::RestoreHolds) {
+            let open = run.rollouts.iter().filter_map(|id| ledger.rollouts.get(id));
+            open.filter_map(|rollout| ledger.fleets.get(&rollout.fleet))
+                .try_for_each(|fleet| fleet.check_decided())?;
+        }
         return Err(CommandRejection::WrongState(format!(
             "run {id} is published and is rolling out: abort its rollout instead"
         )));

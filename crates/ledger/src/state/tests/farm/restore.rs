@@ -198,6 +198,22 @@ fn an_open_rollout_cannot_be_aborted_before_the_decision() {
 }
 
 #[test]
+fn cancelling_a_run_before_the_decision_advises_no_abort() {
+    let mut world = running(1);
+    freeze(&mut world, true);
+    let run = world.push("c2");
+    world.settle();
+    let backup = back_up(&mut world);
+    restore(&mut world, &backup);
+    let reason = String::new();
+    let refusal = act(&mut world, "ann", Command::CancelRun { run, reason }).expect_err("held");
+    assert!(
+        refusal.to_string().contains("oast operator reconcile"),
+        "{refusal}"
+    );
+}
+
+#[test]
 fn the_daemons_of_a_lost_version_are_watched() {
     let world = kept();
     let watched = world
