@@ -2,13 +2,15 @@
 
 use oast_daemon::secret::redact_urls;
 
-/// The longest word in the name of an archive.
-const WORD_MAX: usize = 12;
+/// The words in the usual names of archives. Any other word may be a token.
+const NAME_WORDS: [&str; 7] = [
+    "apt", "archive", "deb", "debian", "ports", "security", "ubuntu",
+];
 /// This many characters of a token identify it.
 const ECHO_MIN: usize = 4;
 
 /// Masks the login, the query and the archive's path in every HTTP URL of `text`. The last part of
-/// that path stays if it is a plain name, and so does the path inside the archive.
+/// that path stays if it is a usual name, and so does the path inside the archive.
 pub fn redact_archive_urls(text: &str) -> String {
     let text = redact_urls(text);
     text.split_inclusive(char::is_whitespace)
@@ -69,8 +71,7 @@ fn mask_path(word: &str) -> Option<String> {
 }
 
 fn is_plain(name: &str) -> bool {
-    let is_word =
-        |word: &str| word.len() <= WORD_MAX && word.bytes().all(|byte| byte.is_ascii_lowercase());
+    let is_word = |word: &str| word.is_empty() || NAME_WORDS.contains(&word);
     name.split('-').all(is_word) || name.rsplit('.').next() == Some("deb")
 }
 
@@ -100,6 +101,8 @@ mod tests {
             ("/dists/trixie/InRelease", "/dists/trixie/InRelease"),
             ("/sesame/acme/debian", "/***/***/debian"),
             ("/debian/Zx81Qp", "/***/***"),
+            ("/debian/open-sesame", "/***/***"),
+            ("/sesame/dists/trixie", "/***/dists/trixie"),
             ("/Zx81Qp/dists/trixie", "/***/dists/trixie"),
             (
                 "/pool/sesame/apt/pool/a/b_1.deb",

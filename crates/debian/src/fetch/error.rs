@@ -126,11 +126,11 @@ mod tests {
         };
         let fetcher = CachingFetcher::new(path, options, CancellationToken::new()).unwrap();
         let address = server.address;
-        let error = fetcher.fetch_small(&format!("http://ada:hunter2@{address}/a"), 9, None);
+        let error = fetcher.fetch_small(&format!("http://ada:hunter2@{address}/apt"), 9, None);
         assert_eq!(
             error.unwrap_err().to_string(),
             format!(
-                "cannot fetch http://***@{address}/a: the server responded with 403: \
+                "cannot fetch http://***@{address}/apt: the server responded with 403: \
                  Subscription expired."
             )
         );

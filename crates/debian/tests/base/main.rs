@@ -515,14 +515,14 @@ async fn vendor_archives_in_apt_sources_are_used_only_for_missing_packages(
             "{name}: the vendor's package is in the base"
         );
         ensure!(
-            notes.contains(&url("vendor"))
-                && notes.contains("are not used")
-                && !notes.contains(&url(own)),
+            notes.contains(&url("***"))
+                && notes.contains("are not used: they are from Vendor")
+                && notes.matches(&url("")).count() == 1,
             "{name}: {notes}"
         );
     }
     let (_, notes) = asked("needed", &["vendor", "own"], &[], &["agent"]).await?;
-    let warning = format!("warning: using the vendor archive {}", url("vendor"));
+    let warning = format!("warning: using the vendor archive {}", url("***"));
     let is_explained = notes.contains(&warning) && notes.contains("[[bake.mirrors]]");
     ensure!(is_explained && !notes.contains("are not used"), "{notes}");
     let unknown = asked("unknown", &["vendor", "own"], &[], &["nowhere"]).await;
