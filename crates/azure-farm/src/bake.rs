@@ -153,7 +153,7 @@ impl CloudBaker for AzureBaker {
         let bake = ActiveBake::open(bake_context, attempt, request).await?;
         let baker = self.with_options(&request.bake.azure);
         let base = baker.find_base(&bake)?;
-        let warn = |line: String| attempt.log.engine(0, line);
+        let warn = |line: String| bake.log_base(line);
         require_system_support(request.bake.system_findings(Some(base.os)), warn)?;
         let machine = request.bake.machine.as_ref();
         let sizes = machine.map(|machine| machine.sizes.clone());
@@ -169,16 +169,17 @@ impl CloudBaker for AzureBaker {
         let baker = baker
             .prepare(request, &base.source, &mut builder_spec)
             .await?;
+        let step = bake.base_label().number;
         let mut backend = VmBackend {
             baker: &baker,
             bake: &bake,
             base,
-            vm: BuilderVm::new(&baker, attempt, builder_spec)?,
+            vm: BuilderVm::new(&baker, attempt, step, builder_spec)?,
             finished: Vec::new(),
             has_files: false,
             generation: 0,
         };
-        baker.clean_up_earlier_attempts(attempt).await?;
+        baker.clean_up_earlier_attempts(attempt, step).await?;
         driver::run_bake(&bake, &mut backend).await
     }
 
@@ -207,12 +208,14 @@ impl CloudBaker for AzureBaker {
     async fn disk(
         &self,
         attempt: &TaskAttempt,
+        step: u16,
         image: &AzureImage,
         options: &AzureBakeOptions,
         to: &Utf8Path,
     ) -> Result<(), AttemptError> {
         self.check_source(&image.image)?;
-        self.with_options(options).fetch(attempt, image, to).await
+        let baker = self.with_options(options);
+        baker.fetch(attempt, step, image, to).await
     }
 }
 

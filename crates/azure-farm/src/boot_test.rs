@@ -91,8 +91,8 @@ pub(crate) async fn run_tests(
         disk_gb: None,
         os,
     };
-    let mut bench = BuilderVm::new(bakes, attempt, builder_spec)?;
-    bakes.clean_up_earlier_attempts(attempt).await?;
+    let mut bench = BuilderVm::new(bakes, attempt, 0, builder_spec)?;
+    bakes.clean_up_earlier_attempts(attempt, 0).await?;
     let from = BootSource::Image(AzureImageId::Id(version));
     bench.ensure_running(&from).await?;
     let name = bench.machine().cloned();

@@ -28,9 +28,11 @@ pub trait CloudBaker: std::fmt::Debug + Send + Sync + 'static {
     async fn registry_login(&self, origin: &Url) -> Result<RegistryCredentials, AttemptError>;
 
     /// Downloads the disk of a cloud image to a new file, as raw or fixed VHD. No VM is started.
+    /// The progress is logged under `step`.
     async fn disk(
         &self,
         attempt: &TaskAttempt,
+        step: u16,
         image: &AzureImage,
         options: &AzureBakeOptions,
         to: &Utf8Path,

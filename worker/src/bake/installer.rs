@@ -61,6 +61,8 @@ pub struct IsoInstaller<'a> {
     pub clock: &'a SharedClock,
     pub tasks: &'a TaskRegistry,
     pub attempt: &'a TaskAttempt,
+    /// The step whose log gets the installer's lines.
+    pub step: u16,
 }
 
 /// A request to install a system.
@@ -95,7 +97,7 @@ impl IsoInstaller<'_> {
         let egress = self.proxy.serve_machine(&machine.dialer).await;
         let egress = egress
             .map_err(|err| AttemptError::errored(format!("cannot start the VM's proxy: {err}")))?;
-        let files = web::serve_directory(&machine.dialer, self.tasks, self.attempt, &order.answers);
+        let files = web::serve_directory(&machine.dialer, self, &order.answers);
         let typing = self.type_all(&machine.dialer, installation, &keys, pace);
         let mut console = SerialConsole {
             path: place.files.join(CONSOLE),
@@ -110,7 +112,7 @@ impl IsoInstaller<'_> {
         };
         let limit = installation.timeout;
         let outcome = with_timeout(&**self.clock, limit.duration(), installing).await;
-        console.copy_to_log(self.attempt);
+        console.copy_to_log(self);
         for refused in egress.refusals() {
             self.log(format!(
                 "the VM is not allowed to reach {}: it is {}",
@@ -163,7 +165,7 @@ impl IsoInstaller<'_> {
     }
 
     fn log(&self, text: impl AsRef<str>) {
-        self.attempt.log.engine(0, text);
+        self.attempt.log.engine(self.step, text);
     }
 
     /// Types the keys and makes the VM exit when the installer finishes. A VM that restarted before
@@ -248,12 +250,12 @@ impl SerialConsole {
     async fn follow(&mut self, installer: &IsoInstaller<'_>) -> Infallible {
         loop {
             installer.clock.sleep(LOOK).await;
-            self.copy_to_log(installer.attempt);
+            self.copy_to_log(installer);
         }
     }
 
     /// Puts new lines into the log.
-    fn copy_to_log(&mut self, attempt: &TaskAttempt) {
+    fn copy_to_log(&mut self, installer: &IsoInstaller<'_>) {
         let mut new = Vec::new();
         // The file exists as soon as qemu runs.
         let read = fs::File::open(&self.path).and_then(|mut file| {
@@ -269,7 +271,8 @@ impl SerialConsole {
         for line in String::from_utf8_lossy(&new[..end]).lines() {
             let line = strip_cursor_controls(line);
             if !line.is_empty() {
-                attempt.log.line(0, LogStream::Stdout, line.as_bytes());
+                let log = &installer.attempt.log;
+                log.line(installer.step, LogStream::Stdout, line.as_bytes());
             }
         }
         self.told += end as u64 + 1;

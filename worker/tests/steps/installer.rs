@@ -228,7 +228,16 @@ pub async fn an_emulated_installer_leaves_a_base(bench: &Bench) -> Result<()> {
     let template = template.replace("<enter><wait5m>", hasty);
     let sata = "disk_interface = \"sata\"\n          disk_size";
     bench.file("images/small.pkr.hcl", template.replace("disk_size", sata))?;
-    let done = bench.bake_file(pipeline, Given::default()).await?;
+    // With a stage of two steps before it, the base is step 2.
+    let stage =
+        "stages: { files: { from: scratch, steps: [{ copy: { from: images, to: /out } }] } }";
+    let copy = "steps: [{ copy: { stage: files, from: /out, to: /srv } }]";
+    let staged = pipeline.replace("bake: { ", &format!("bake: {{ {stage}, {copy}, "));
+    let done = bench.bake_file(&staged, Given::default()).await?;
+    contains(
+        &done.log,
+        &["\n2 booting the ISO", "\n2 the installer is reading"],
+    )?;
     contains(
         &done.failure()?,
         &["stopped before all keystrokes were sent"],

@@ -71,6 +71,7 @@ impl CloudBaker for ListingCloud {
     async fn disk(
         &self,
         _: &TaskAttempt,
+        _: u16,
         _: &AzureImage,
         _: &AzureBakeOptions,
         _: &Utf8Path,

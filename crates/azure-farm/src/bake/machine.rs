@@ -171,6 +171,7 @@ impl AzureBaker {
     pub(crate) async fn clean_up_earlier_attempts(
         &self,
         attempt: &TaskAttempt,
+        step: u16,
     ) -> Result<(), AttemptError> {
         let all = self.cleanup_log.pending_records().await;
         let all = all.map_err(|err| {
@@ -184,7 +185,7 @@ impl AzureBaker {
             if name.starts_with(&ours) && name != own {
                 attempt
                     .log
-                    .engine(0, "delete the resources of an earlier attempt");
+                    .engine(step, "delete the resources of an earlier attempt");
                 self.spawn_cleanup(name);
             }
         }
@@ -337,6 +338,8 @@ impl AzureBaker {
 pub(crate) struct BuilderVm<'a> {
     bakes: &'a AzureBaker,
     attempt: &'a TaskAttempt,
+    /// The step whose log tells what happens to the VM.
+    step: u16,
     builder_spec: BuilderSpec,
     subnet: String,
     /// A disk with the files of the commit.
@@ -351,6 +354,7 @@ impl<'a> BuilderVm<'a> {
     pub(crate) fn new(
         bakes: &'a AzureBaker,
         attempt: &'a TaskAttempt,
+        step: u16,
         builder_spec: BuilderSpec,
     ) -> Result<BuilderVm<'a>, AttemptError> {
         let subnet = bakes.settings.subnet.clone().ok_or_else(|| {
@@ -361,6 +365,7 @@ impl<'a> BuilderVm<'a> {
         Ok(BuilderVm {
             bakes,
             attempt,
+            step,
             builder_spec,
             subnet,
             files: None,
@@ -371,7 +376,7 @@ impl<'a> BuilderVm<'a> {
     }
 
     fn log_line(&self, text: impl AsRef<str>) {
-        self.attempt.log.engine(0, text);
+        self.attempt.log.engine(self.step, text);
     }
 
     fn run_tag(&self) -> String {

@@ -30,11 +30,12 @@ impl AzureBaker {
     pub(super) async fn fetch(
         &self,
         attempt: &TaskAttempt,
+        step: u16,
         image: &AzureImage,
         to: &Utf8Path,
     ) -> Result<(), AttemptError> {
         let source = self.source(&image.image)?;
-        self.clean_up_earlier_attempts(attempt).await?;
+        self.clean_up_earlier_attempts(attempt, step).await?;
         let name = format!("{}-base", name_prefix(attempt));
         let name = ArmName::new(name)
             .map_err(|problem| attempt_error("name the Run Command", &problem))?;
@@ -53,13 +54,14 @@ impl AzureBaker {
         write_result.map_err(|err| {
             AttemptError::errored(format!("cannot write the Azure cleanup record: {err}"))
         })?;
-        self.read_disk(attempt, &name, (&image.image, source), to)
+        self.read_disk(attempt, step, &name, (&image.image, source), to)
             .await
     }
 
     async fn read_disk(
         &self,
         attempt: &TaskAttempt,
+        step: u16,
         name: &ArmName,
         (image, source): (&AzureImageId, Value),
         to: &Utf8Path,
@@ -85,7 +87,7 @@ impl AzureBaker {
         let link = SasUrl::new(link.expose()).map_err(|err| AttemptError::error(&err))?;
         attempt
             .log
-            .engine(0, format!("reading the disk of {image}"));
+            .engine(step, format!("reading the disk of {image}"));
         let read = download(&self.storage, &link, to.as_std_path(), PART).await;
         // A disk cannot be deleted while it has an active SAS.
         let call = disks::revoke_access(scope, name);
@@ -97,7 +99,7 @@ impl AzureBaker {
         })?;
         attempt
             .log
-            .engine(0, format!("downloaded {} MiB of the disk", read >> 20));
+            .engine(step, format!("downloaded {} MiB of the disk", read >> 20));
         Ok(())
     }
 

@@ -539,7 +539,11 @@ impl CheckRun<'_> {
     async fn download(&self, base: &AzureImage) -> Result<(), AttemptError> {
         let (attempt, file) = (self.attempt("base")?, self.store.root().join("base.vhd"));
         let options = &self.check.options.bake;
-        let downloaded = self.parts.bakes.disk(&attempt, base, options, &file).await;
+        let downloaded = self
+            .parts
+            .bakes
+            .disk(&attempt, 0, base, options, &file)
+            .await;
         // The caller deletes the scratch space; this only frees it earlier.
         let _ = std::fs::remove_file(&file);
         downloaded

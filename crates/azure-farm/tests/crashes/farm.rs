@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use camino::Utf8Path;
-use oast_artifacts::{ArtifactStore, Digest, SegmentKey};
+use oast_artifacts::{ArtifactStore, Digest, LogRecord, SegmentKey};
 use oast_azure::compute::{disks, galleries, parse_model};
 use oast_azure::{
     ArmName, AzureClient, AzureCredential, ClientOptions, CloudSettings, HttpReply, HttpRequest,
@@ -271,11 +271,17 @@ impl<'s> Farm<'s> {
         }
     }
 
-    /// The lines of a finished attempt.
-    pub fn log_of(&self, token: u64) -> String {
+    /// The log records of a finished attempt.
+    pub fn records_of(&self, token: u64) -> Vec<LogRecord> {
         let log = self.stage.store.read_log(&self.log_key(token));
         let read = log.expect("a log").read(0, 1 << 20).expect("its lines");
-        let lines: Vec<_> = read.records.into_iter().map(|line| line.payload).collect();
+        read.records
+    }
+
+    /// The lines of a finished attempt.
+    pub fn log_of(&self, token: u64) -> String {
+        let records = self.records_of(token).into_iter();
+        let lines: Vec<_> = records.map(|line| line.payload).collect();
         String::from_utf8_lossy(&lines.join(&b'\n')).into_owned()
     }
 

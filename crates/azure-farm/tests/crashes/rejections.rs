@@ -306,7 +306,7 @@ async fn a_managed_image_is_refused_as_a_disk_before_anything_is_created() {
     };
     let (attempt, file) = (site.farm.attempt(1), stage.store.root().join("base.vhd"));
     let (bakes, options) = (&site.worker.bakes, Default::default());
-    let result = bakes.disk(&attempt, &image, &options, &file).await;
+    let result = bakes.disk(&attempt, 0, &image, &options, &file).await;
     assert!(
         matches!(&result, Err(AttemptError::Failed { reason, .. }) if reason.contains("gallery version")),
         "{result:?}"

@@ -78,4 +78,6 @@ async fn a_vm_copies_a_stages_result_again_only_if_it_has_changed() {
         farm.bake(&worker, token, &asked).await.expect("baked");
         assert_eq!(farm.runs("/.oast-stages/0/files/app"), copies, "{key}");
     }
+    // Step 0 is the stage's base, which no VM builds.
+    assert!(farm.records_of(1).iter().all(|record| record.step != 0));
 }

@@ -88,6 +88,7 @@ impl SandboxBackend<'_> {
             clock: &self.engine.clock,
             tasks: &self.engine.tasks,
             attempt: self.attempt,
+            step: label.number,
         };
         let order = InstallRequest {
             label,

@@ -250,8 +250,9 @@ impl SandboxBackend<'_> {
                     AttemptError::errored(missing_provider_message(ProviderKind::Azure))
                 })?;
                 let path = self.path("azure.vhd");
+                let options = &self.request.bake.azure;
                 cloud
-                    .disk(self.attempt, azure, &self.request.bake.azure, &path)
+                    .disk(self.attempt, label.number, azure, options, &path)
                     .await?;
                 (path, FileFormat::Disk)
             }

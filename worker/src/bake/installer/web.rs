@@ -14,11 +14,12 @@ use http_body_util::{BodyExt, Empty, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use oast_daemon::task::{TaskPolicy, TaskRegistry};
+use oast_daemon::task::TaskPolicy;
 use oast_sandbox::netns::NamespaceDialer;
 use tokio_util::io::ReaderStream;
 use tracing::debug;
 
+use super::IsoInstaller;
 use crate::runner::TaskAttempt;
 
 /// qemu forwards the VM's connections to 10.0.2.2 to its own loopback device.
@@ -27,8 +28,7 @@ const PORT: u16 = 8000;
 /// Serves the files of `folder` until an error occurs.
 pub(super) async fn serve_directory(
     dialer: &NamespaceDialer,
-    tasks: &TaskRegistry,
-    attempt: &TaskAttempt,
+    installer: &IsoInstaller<'_>,
     folder: &Utf8Path,
 ) -> io::Error {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, PORT));
@@ -45,9 +45,10 @@ pub(super) async fn serve_directory(
             Ok((stream, _)) => stream,
             Err(err) => return err,
         };
-        let (attempt, folder) = (attempt.clone(), folder.clone());
+        let (attempt, folder) = (installer.attempt.clone(), folder.clone());
+        let (tasks, step) = (installer.tasks, installer.step);
         tasks.spawn("installer answers", TaskPolicy::CONNECTION, async move {
-            let service = service_fn(|request| handle_request(&attempt, &folder, request));
+            let service = service_fn(|request| handle_request(&attempt, step, &folder, request));
             let served = hyper::server::conn::http1::Builder::new()
                 .serve_connection(TokioIo::new(stream), service)
                 .await;
@@ -60,6 +61,7 @@ pub(super) async fn serve_directory(
 
 async fn handle_request(
     attempt: &TaskAttempt,
+    step: u16,
     folder: &Utf8Path,
     request: Request<Incoming>,
 ) -> Result<Response<BoxBody<Bytes, io::Error>>, Infallible> {
@@ -73,7 +75,7 @@ async fn handle_request(
         None => 0,
     };
     attempt.log.engine(
-        0,
+        step,
         match &file {
             Some(_) => format!("the installer is reading {path}"),
             None => format!("the installer requested {path}, which is not among its answer files"),
