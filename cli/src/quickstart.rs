@@ -15,6 +15,7 @@ mod report;
 mod repository;
 mod sudo;
 mod supervisor;
+mod tokens;
 mod tour;
 mod ui;
 
@@ -30,13 +31,9 @@ use oast_client::fail::CliError;
 use oast_client::output::print_note;
 use oast_daemon::clock::{Clock, SystemClock, with_timeout};
 use oast_daemon::lock::DirLock;
-use oast_daemon::secret::Secret;
 use oast_daemon::task::TaskRegistry;
 use oast_daemon::{random, shutdown};
-use oast_proto::v1::{
-    ApplyResourceRequest, CreateTokenRequest, InitFarmRequest, ListPeersRequest,
-    ListResourcesRequest, WhoAmIRequest,
-};
+use oast_proto::v1::{ApplyResourceRequest, ListPeersRequest, ListResourcesRequest};
 use oast_sandbox::cgroup;
 use oast_sandbox::isolate::{FarmEvent, FarmEvents, FarmNamespace, FarmSpec};
 use tokio_util::sync::CancellationToken;
@@ -58,8 +55,6 @@ const START_DEADLINE: Duration = Duration::from_secs(30);
 const GRACE: Duration = Duration::from_secs(5);
 /// Polling interval while the farm starts.
 const LOOK: Duration = Duration::from_millis(50);
-/// How long the sign-in link works: as long as a session.
-const LINK_LIFETIME_MS: u64 = 12 * 3600 * 1000;
 /// Lines of a process's log that an error shows.
 const LOG_LINES: usize = 15;
 
@@ -198,7 +193,7 @@ async fn run_quickstart(
             })?;
             // A token must not end up in a log, so only a terminal gets the link.
             let link_token = match ui.is_terminal() && !args.exit {
-                true => create_browser_token(&client).await.ok(),
+                true => tokens::create_browser_token(&client).await.ok(),
                 false => None,
             };
             ui.print_line(tour::welcome_text(&layout, &context, link_token.as_ref()));
@@ -333,9 +328,7 @@ async fn sleep_until_if_set(at: Option<Duration>) {
 
 /// Initializes the started farm with a name, tokens and resources.
 async fn set_up(layout: &QuickstartLayout, only_team: bool) -> anyhow::Result<FarmClient> {
-    let admin = layout.token("admin")?;
-    let client = FarmClient::new(&layout.members(), Some(&admin))?;
-    init_farm(layout, &client).await?;
+    let client = tokens::init_farm(layout).await?;
     let mut documents = example::resource_documents(layout.fleet(), REPOSITORY);
     // The user may have changed or renamed the team.
     let has_team = has_demo_team(&client).await?;
@@ -365,7 +358,7 @@ async fn set_up(layout: &QuickstartLayout, only_team: bool) -> anyhow::Result<Fa
                 .hint("add --no-demo to start the farm without the tour")
             })?;
     }
-    user_token(layout, &client).await?;
+    tokens::user_token(layout, &client).await?;
     Ok(client)
 }
 
@@ -428,78 +421,6 @@ async fn prepare_demo(
 const TEAM: &str = "demo";
 /// The example's repository, hosted by the farm itself.
 const REPOSITORY: &str = "apiVersion: oast/v1\nkind: Repository\nname: web\nspec:\n  team: demo\n  url: farm:web\n  branches: [main]\n";
-
-async fn init_farm(layout: &QuickstartLayout, client: &FarmClient) -> anyhow::Result<()> {
-    let hash = |name: &str| -> anyhow::Result<String> {
-        let token = layout.token(name)?;
-        Ok(oast_model::digest::Digest::of(token.expose().as_bytes()).to_string())
-    };
-    let request = InitFarmRequest {
-        name: "quickstart".into(),
-        bootstrap: layout.token("peer")?.expose().clone(),
-        admin_hash: hash("admin")?,
-        worker_hash: hash("worker")?,
-    };
-    let clock = SystemClock;
-    let end = clock.monotonic() + START_DEADLINE;
-    loop {
-        let mut operator = client.member().operator();
-        let call = operator.init_farm(request.clone());
-        let error = match with_timeout(&clock, Duration::from_secs(2), call).await {
-            Ok(Ok(_)) => return Ok(()),
-            Ok(Err(status)) if oast_client::client::is_retryable(&status) => status.to_string(),
-            Ok(Err(status)) => return Err(status).context("cannot initialize the farm"),
-            Err(late) => late.to_string(),
-        };
-        if clock.monotonic() > end {
-            bail!("the farm did not start within {START_DEADLINE:?}: {error}");
-        }
-        client.fail_over();
-        clock.sleep(LOOK).await;
-    }
-}
-
-/// Has the farm issue the token for the user's later commands, unless it knows the saved one.
-async fn user_token(layout: &QuickstartLayout, client: &FarmClient) -> anyhow::Result<()> {
-    let saved_token = layout.token("you")?;
-    let user_client = FarmClient::new(client.addresses(), Some(&saved_token))?;
-    let who_am_i_result = user_client
-        .call(|member| async move { member.operator().who_am_i(WhoAmIRequest {}).await })
-        .await;
-    if who_am_i_result.is_ok() {
-        return Ok(());
-    }
-    let token = create_admin_token(client, "you", 0).await?;
-    layout.save_token("you", token.expose())
-}
-
-/// Creates the short-lived token of the sign-in link, which stays in the terminal's history.
-async fn create_browser_token(client: &FarmClient) -> anyhow::Result<Secret<String>> {
-    create_admin_token(client, "browser", LINK_LIFETIME_MS).await
-}
-
-/// Creates a token whose name starts with `prefix`. It does not expire if `ttl_ms` is 0.
-async fn create_admin_token(
-    client: &FarmClient,
-    prefix: &str,
-    ttl_ms: u64,
-) -> anyhow::Result<Secret<String>> {
-    let request = CreateTokenRequest {
-        request_id: random::request_id(),
-        name: format!("{prefix}-{:06x}", random::number() & 0xff_ffff),
-        role: "admin".into(),
-        ttl_ms,
-        ..CreateTokenRequest::default()
-    };
-    let created = client
-        .call(|member| {
-            let request = request.clone();
-            async move { member.operator().create_token(request).await }
-        })
-        .await
-        .context("cannot create a token")?;
-    Ok(Secret::new(created.token))
-}
 
 /// Runs the four pushes and collects their results.
 async fn run_demo(stage: &DemoContext, started: Duration) -> anyhow::Result<DemoReport> {

@@ -56,6 +56,7 @@ pub(super) fn without_a_session_the_advised_command_works(
     let doctor = host.as_user("target/debug/oast doctor")?;
     expect_texts(&doctor, &["fix: restart quickstart with"])?;
     host.as_user("target/debug/oast team rename demo shop --yes")?;
+    host.as_user("target/debug/oast operator token revoke admin --yes")?;
     host.stop_farm()?;
     host.as_user(BRIEF_START)?;
     let doctor = host.as_user("target/debug/oast doctor")?;
