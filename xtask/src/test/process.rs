@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
@@ -36,6 +36,19 @@ pub enum CpuPriority {
 /// process wants in full.
 const NICE: &str = "10";
 
+/// Starts a process that ends the process group when its own input closes. That happens however
+/// this program ends, and no signal to this program, such as Ctrl-C, reaches another group.
+fn spawn_group_guard(group: u32) -> Result<Child> {
+    Command::new("sh")
+        .args(["-c", &format!("read -r line; kill -TERM -{group}")])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .process_group(0)
+        .spawn()
+        .context("cannot start `sh`")
+}
+
 /// Runs `command` with all output in `log`; at `limit` its process group is ended.
 pub fn run(
     command: &mut Command,
@@ -54,6 +67,7 @@ pub fn run(
         .spawn()
         .with_context(|| format!("cannot start `{name}`"))?;
     let group = child.id();
+    let mut guard = spawn_group_guard(group)?;
     if priority == CpuPriority::Low {
         capture_stdout(Command::new("renice").args(["-n", NICE, "-g", &group.to_string()]))?;
     }
@@ -90,6 +104,8 @@ pub fn run(
         }
     }
     let status = waiter.join().expect("the waiting thread does not panic")?;
+    guard.kill()?;
+    guard.wait()?;
     let bytes = std::fs::read(log).with_context(|| format!("cannot read {}", log.display()))?;
     let output = String::from_utf8_lossy(&bytes).into_owned();
     let succeeded = status.success() && !is_overdue;
@@ -119,6 +135,15 @@ mod tests {
         let result = run(&mut command, log.path(), limit, CpuPriority::Normal)?;
         assert!(result.output.contains("ended"), "{}", result.output);
         assert!(!result.succeeded);
+        Ok(())
+    }
+
+    #[test]
+    fn a_suite_ends_with_the_program_that_started_it() -> Result<()> {
+        let mut suite = Command::new("sleep").arg("100").process_group(0).spawn()?;
+        // Waiting closes the guard's input, as the end of this program does.
+        spawn_group_guard(suite.id())?.wait()?;
+        assert!(!suite.wait()?.success());
         Ok(())
     }
 }
