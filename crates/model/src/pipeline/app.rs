@@ -54,7 +54,7 @@ const OWN_VARIABLES: &str = "OAST_";
 )]
 pub struct AppSpec {
     /// Working directory of the services and commands that have no `stage`. Default: `/`. Windows
-    /// requires one with a drive.
+    /// requires one with a drive, and only looks for a service's program in it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[key(TextRule::ImagePath)]
     #[since(Feature::WindowsServices, unless = |path: &Option<String>| !path.as_deref().is_some_and(has_drive))]
