@@ -434,6 +434,8 @@ trait BackEnd: Send + Sync {
 
     async fn drain(&self, target: &OperationTarget) -> ProviderResult<InstanceObservation>;
 
+    async fn resume_drain(&self, target: &OperationTarget) -> ProviderResult<bool>;
+
     async fn undrain(&self, target: &OperationTarget) -> ProviderResult<InstanceObservation>;
 }
 
@@ -636,6 +638,11 @@ impl FleetProvider for AzureProvider {
 
     async fn drain(&self, target: &OperationTarget) -> ProviderResult<InstanceObservation> {
         self.inner.back_end(&target.set).await?.drain(target).await
+    }
+
+    async fn resume_drain(&self, target: &OperationTarget) -> ProviderResult<bool> {
+        let back_end = self.inner.back_end(&target.set).await?;
+        back_end.resume_drain(target).await
     }
 
     async fn undrain(&self, target: &OperationTarget) -> ProviderResult<InstanceObservation> {

@@ -484,6 +484,12 @@ pub trait FleetProvider: fmt::Debug + Send + Sync + 'static {
     /// ended.
     async fn drain(&self, target: &OperationTarget) -> Result<InstanceObservation, ProviderError>;
 
+    /// Completes the drain of a `draining` instance, if the call that recorded it got no further.
+    /// Returns true if the instance took new connections until now. It keeps its etag.
+    async fn resume_drain(&self, _target: &OperationTarget) -> Result<bool, ProviderError> {
+        Ok(false)
+    }
+
     /// Returns an instance to rotation.
     async fn undrain(&self, target: &OperationTarget)
     -> Result<InstanceObservation, ProviderError>;

@@ -3,7 +3,8 @@
 //! Azure does not document what happens to the connections of a VM that leaves a pool. It does
 //! document that they persist in admin state `Down` (azure-docs, admin-state-overview.md). So an
 //! instance is recorded as draining, set to `Down`, and removed from the pools after the drain
-//! timeout. In this order, a crash never leaves a serving instance `Down`.
+//! timeout. In this order, a crash never leaves a serving instance `Down`. The next batch that
+//! finds an instance draining sets the state, in case the first step was the last.
 //!
 //! Unless `drainByAdminState` decides, each batch checks whether this can work and records the
 //! answer in the set's tags. Otherwise an instance leaves its pools at once.
@@ -33,7 +34,36 @@ const REMOVAL_DELAY: Duration = Duration::from_secs(30);
 
 /// A member of a pool, and whether it should be `Down`.
 type MemberState = (String, bool);
-type PoolWriter = WriteBatcher<MemberState, ProviderResult<bool>>;
+type PoolWriter = WriteBatcher<MemberState, ProviderResult<MemberWrite>>;
+
+/// What setting a member's admin state found.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MemberWrite {
+    /// Every pool lists the member.
+    is_listed: bool,
+    /// It had another state in some pool.
+    is_changed: bool,
+}
+
+/// The result of setting a draining member to `Down`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum DownOutcome {
+    Changed,
+    /// It was `Down` already, is in no pool, or does not drain this way.
+    Unchanged,
+    /// Azure refuses with this message, and the fleet does not require the admin state. The member
+    /// has to leave its pools at once.
+    Refused(String),
+}
+
+impl DownOutcome {
+    pub(super) fn into_rejection(self) -> Option<String> {
+        match self {
+            DownOutcome::Refused(message) => Some(message),
+            DownOutcome::Changed | DownOutcome::Unchanged => None,
+        }
+    }
+}
 
 /// Combines concurrent changes of a pool into one write.
 #[derive(Debug, Default)]
@@ -102,36 +132,40 @@ impl ProviderInner {
         (!balancer.is_null()).then(|| pools::honors_admin_state(&balancer, pool))
     }
 
-    /// Sets a draining member to `Down`. Returns Azure's message if it refuses and the fleet does not
-    /// require the admin state: the member then has to leave its pools at once.
+    /// Sets a draining member to `Down`.
     pub(super) async fn set_down(
         &self,
         set: &ObservedSet,
         member: Option<String>,
-    ) -> ProviderResult<Option<String>> {
-        let Err(error) = self.set_admin_state(set, member, true).await else {
-            return Ok(None);
+    ) -> ProviderResult<DownOutcome> {
+        let error = match self.set_admin_state(set, member, true).await {
+            Ok(write) if write.is_changed => return Ok(DownOutcome::Changed),
+            Ok(_) => return Ok(DownOutcome::Unchanged),
+            Err(error) => error,
         };
         let is_final = matches!(error.kind, ErrorKind::Denied | ErrorKind::Permanent);
         if !is_final || self.options_of(set)?.fleet.drain_by_admin_state.is_some() {
             return Err(error);
         }
         warn!(set = %set.name, error = %error_chain(&error), "Draining by removing instances from the pools, which may close connections.");
-        Ok(Some(format!("{error}; draining by removal from the pools")))
+        let message = format!("{error}; draining by removal from the pools");
+        Ok(DownOutcome::Refused(message))
     }
 
     /// Sets or clears `Down` for an interface or a Uniform instance, if its set drains that way.
-    /// Returns whether every pool lists it.
     pub(super) async fn set_admin_state(
         &self,
         set: &ObservedSet,
         member: Option<String>,
         down: bool,
-    ) -> ProviderResult<bool> {
-        let Some(member) = member else {
-            return Ok(true);
+    ) -> ProviderResult<MemberWrite> {
+        let mut all = MemberWrite {
+            is_listed: true,
+            is_changed: false,
         };
-        let mut is_listed = true;
+        let Some(member) = member else {
+            return Ok(all);
+        };
         for pool in set
             .record
             .pools_while_draining(set.record.pools(), Duration::ZERO)
@@ -145,13 +179,15 @@ impl ProviderInner {
             let write_result = writer
                 .write((member.clone(), down), self.clock.sleep(GATHER), write)
                 .await;
-            is_listed &= write_result.ok_or_else(|| ProviderError {
+            let one = write_result.ok_or_else(|| ProviderError {
                 kind: ErrorKind::Transient,
                 doing,
                 reason: "the write was interrupted".to_owned(),
             })??;
+            all.is_listed &= one.is_listed;
+            all.is_changed |= one.is_changed;
         }
-        Ok(is_listed)
+        Ok(all)
     }
 
     /// Clears `Down` once a member is back in its pools, in case Azure has remembered the state.
@@ -160,7 +196,7 @@ impl ProviderInner {
         set: &ObservedSet,
         member: Option<String>,
     ) -> ProviderResult<()> {
-        if self.set_admin_state(set, member, false).await? {
+        if self.set_admin_state(set, member, false).await?.is_listed {
             return Ok(());
         }
         Err(ProviderError {
@@ -176,7 +212,7 @@ impl ProviderInner {
         &self,
         pool: &str,
         doing: &str,
-        changes: Vec<Asked<MemberState, ProviderResult<bool>>>,
+        changes: Vec<Asked<MemberState, ProviderResult<MemberWrite>>>,
     ) {
         let (states, callers): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
         let write = async {
@@ -190,12 +226,16 @@ impl ProviderInner {
         let write_result = write
             .await
             .map_err(|problem| retry_later(provider_error(doing, &problem)));
-        for (caller, (member, _)) in callers.into_iter().zip(&states) {
-            let is_listed = write_result
-                .as_ref()
-                .map(|pool| pools::has_member(pool, member));
+        for (caller, (member, down)) in callers.into_iter().zip(&states) {
+            let write = write_result.as_ref().map(|before| {
+                let was_down = pools::is_down(before, member);
+                MemberWrite {
+                    is_listed: was_down.is_some(),
+                    is_changed: was_down.is_some_and(|was_down| was_down != *down),
+                }
+            });
             // The caller may have been cancelled and then needs no response.
-            let _ = caller.send(is_listed.map_err(Clone::clone));
+            let _ = caller.send(write.map_err(Clone::clone));
         }
     }
 }

@@ -22,6 +22,7 @@ use oast_worker::fleets::provider::{
 };
 use serde_json::json;
 
+use super::admin_state::DownOutcome;
 use super::data_disks::InstanceDisks;
 use super::extensions::REQUIRED_TAG;
 use super::inventory::ObservedSet;
@@ -205,6 +206,21 @@ impl FlexibleSet<'_> {
         })?;
         self.write_interface(&target.set, machine, &call, describe_action(target, verb))
             .await
+    }
+
+    /// Keeps new connections from a VM that is recorded as draining.
+    async fn stop_connections(
+        &self,
+        target: &OperationTarget,
+        set: &ObservedSet,
+        machine: &FleetMachine,
+    ) -> ProviderResult<DownOutcome> {
+        let outcome = self.0.set_down(set, machine.interface_id()).await?;
+        if let DownOutcome::Refused(_) = outcome {
+            let (set, machine) = self.find_now(target, "drain").await?;
+            self.leave_pools(&set, &machine).await?;
+        }
+        Ok(outcome)
     }
 
     async fn write_interface(
@@ -471,15 +487,25 @@ impl BackEnd for FlexibleSet<'_> {
         let now = inner.clock.wall();
         let out = |machine: &mut FleetMachine| machine.leave_rotation(&set.record, now);
         self.claim(target, "drain", &mut machine, out).await?;
-        let rejection = inner.set_down(&set, machine.interface_id()).await?;
-        if rejection.is_some() {
-            let (set, machine) = self.find_now(target, "drain").await?;
-            self.leave_pools(&set, &machine).await?;
-        }
+        let outcome = self.stop_connections(target, &set, &machine).await?;
         Ok(InstanceObservation {
-            rejection,
+            rejection: outcome.into_rejection(),
             ..self.instance(&set, &machine)
         })
+    }
+
+    async fn resume_drain(&self, target: &OperationTarget) -> ProviderResult<bool> {
+        let (set, machine) = self.find(target, "drain").await?;
+        if !machine.drains_in_pool(&set.record) {
+            return Ok(false);
+        }
+        // Nothing is claimed, so only a fresh read tells that nobody has admitted it since.
+        self.0.looks.invalidate_interfaces();
+        let (set, machine) = self.find_now(target, "drain").await?;
+        if !machine.drains_in_pool(&set.record) {
+            return Ok(false);
+        }
+        Ok(self.stop_connections(target, &set, &machine).await? != DownOutcome::Unchanged)
     }
 
     async fn undrain(&self, target: &OperationTarget) -> ProviderResult<InstanceObservation> {

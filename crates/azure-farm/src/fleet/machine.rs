@@ -177,16 +177,22 @@ impl FleetMachine {
         Some(self.interface.as_ref()?.id().to_owned())
     }
 
+    /// Whether it drains by admin state and is still in a pool.
+    pub(super) fn drains_in_pool(&self, record: &SetTags) -> bool {
+        let pools = self.interface.as_ref().map(NetworkInterface::pools);
+        record.drains_by_admin_state()
+            && self.out_of_rotation_since().is_some()
+            && pools.is_some_and(|pools| pools != record.with_unmanaged(&[], pools.clone()))
+    }
+
     /// Whether it has finished draining by admin state and is still in a pool.
     pub(super) fn is_due_for_pool_removal(&self, record: &SetTags, now: Timestamp) -> bool {
         let (Some(since), Some(interface)) = (self.out_of_rotation_since(), &self.interface) else {
             return false;
         };
-        let pools = interface.pools();
-        record.drains_by_admin_state()
-            && pools != record.with_unmanaged(&[], pools.clone())
+        self.drains_in_pool(record)
             && record
-                .pools_while_draining(pools, now.since(since))
+                .pools_while_draining(interface.pools(), now.since(since))
                 .is_empty()
     }
 

@@ -368,6 +368,11 @@ impl FleetProvider for FleetRouter {
         Ok(with_target_set_name(group.drain(&actual).await?, target))
     }
 
+    async fn resume_drain(&self, target: &OperationTarget) -> ProviderResult<bool> {
+        let (group, actual) = self.route(target).await?;
+        group.resume_drain(&actual).await
+    }
+
     async fn undrain(&self, target: &OperationTarget) -> ProviderResult<InstanceObservation> {
         let (group, actual) = self.route(target).await?;
         Ok(with_target_set_name(group.undrain(&actual).await?, target))

@@ -51,6 +51,7 @@ use crate::farm::{Farm, Stage};
 use crate::{network, spec, version};
 
 mod canary;
+mod drains;
 mod windows;
 
 /// The interval of a fleet's health check.

@@ -74,6 +74,22 @@ pub fn assert_has(found: &Value, expected: &Value) {
     assert!(has(found, expected), "{found}\nlacks\n{expected}");
 }
 
+async fn create_resource(farm: &Farm<'_>, id: &str, api: &str) {
+    let call = ArmCall::new(Method::PUT, format!("{id}?api-version={api}"));
+    let call = call.with_json(&json!({"location": REGION, "properties": {}}));
+    farm.bench.azure.run(&call, LONG).await.expect(id);
+}
+
+/// Creates a load balancer with one pool, and returns the pool's ID.
+pub async fn create_pool(farm: &Farm<'_>, name: &str) -> String {
+    let group = farm.bench.scope.path();
+    let balancer = format!("{group}/providers/Microsoft.Network/loadBalancers/{name}");
+    let pool = format!("{balancer}/backendAddressPools/all");
+    create_resource(farm, &balancer, "2023-09-01").await;
+    create_resource(farm, &pool, "2023-09-01").await;
+    pool
+}
+
 impl<'s> TestSite<'s> {
     pub async fn new(stage: &'s Stage, mut settings: Value) -> TestSite<'s> {
         let farm = Farm::new(stage).await;
@@ -130,20 +146,11 @@ impl<'s> TestSite<'s> {
     }
 
     pub async fn create(&self, id: &str, api: &str) {
-        let call = ArmCall::new(Method::PUT, format!("{id}?api-version={api}"));
-        let call = call.with_json(&json!({"location": REGION, "properties": {}}));
-        self.farm.bench.azure.run(&call, LONG).await.expect(id);
+        create_resource(&self.farm, id, api).await;
     }
 
     pub async fn pool(&self, name: &str) -> String {
-        let balancer = format!(
-            "{}/providers/Microsoft.Network/loadBalancers/{name}",
-            self.farm.bench.scope.path()
-        );
-        let pool = format!("{balancer}/backendAddressPools/all");
-        self.create(&balancer, "2023-09-01").await;
-        self.create(&pool, "2023-09-01").await;
-        pool
+        create_pool(&self.farm, name).await
     }
 
     /// The ID of the first resource that has this in its ID.

@@ -118,11 +118,12 @@ pub fn set_admin_states(id: &str, mut pool: Value, members: &[(String, bool)]) -
     })
 }
 
-/// Whether a pool lists a member.
+/// Whether a member has the admin state `Down`. `None` if the pool does not list it.
 #[must_use]
-pub fn has_member(pool: &Value, member: &str) -> bool {
-    let addresses = pool.pointer(ADDRESSES).and_then(Value::as_array);
-    addresses.is_some_and(|all| all.iter().any(|address| belongs_to(address, member)))
+pub fn is_down(pool: &Value, member: &str) -> Option<bool> {
+    let addresses = pool.pointer(ADDRESSES)?.as_array()?;
+    let address = addresses.iter().find(|it| belongs_to(it, member))?;
+    Some(address["properties"]["adminState"] == "Down")
 }
 
 fn belongs_to(address: &Value, member: &str) -> bool {

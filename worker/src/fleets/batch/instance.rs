@@ -452,16 +452,21 @@ impl<'w, 'a> InstanceReplacement<'w, 'a> {
         &self,
         observation: &InstanceObservation,
     ) -> Result<String, ChangeRefusal> {
-        let mut etag = observation.etag.clone();
+        let target = self.target("drain", Some(observation.etag.clone()));
+        let provider = &self.work.executor.provider;
         if !observation.draining {
             self.log("drain");
-            let target = self.target("drain", Some(etag));
-            let provider = &self.work.executor.provider;
             let now = self.work.call(|| provider.drain(&target)).await?;
             self.log_rejection(&now);
-            etag = now.etag;
+            return Ok(now.etag);
         }
-        Ok(etag)
+        if self.work.call(|| provider.resume_drain(&target)).await? {
+            // The provider counts the timeout from the earlier call.
+            self.log("drain again: an earlier attempt did not reach the load balancer");
+            let timeout = self.work.batch.fleet.drain.timeout.duration();
+            self.work.executor.clock.sleep(timeout).await;
+        }
+        Ok(observation.etag.clone())
     }
 
     /// Also waits until its connections have ended.

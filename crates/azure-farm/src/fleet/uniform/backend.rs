@@ -7,7 +7,9 @@ use oast_worker::fleets::provider::{
 };
 
 use super::instance_table::RowOperation;
+use super::members::SetMembers;
 use super::{UniformSet, instance_table, retry_later};
+use crate::fleet::admin_state::DownOutcome;
 use crate::fleet::{BackEnd, ProviderResult, describe_action};
 use crate::refusal::provider_error;
 
@@ -30,6 +32,20 @@ impl UniformSet<'_> {
         left.map_err(|problem| {
             retry_later(provider_error(describe_action(target, "drain"), &problem))
         })
+    }
+
+    /// Keeps new connections from a VM that is recorded as draining.
+    async fn stop_connections(
+        &self,
+        target: &OperationTarget,
+        members: &SetMembers,
+    ) -> ProviderResult<DownOutcome> {
+        let id = self.machine_id(members, target);
+        let outcome = self.inner.set_down(&members.set, id).await?;
+        if let DownOutcome::Refused(_) = outcome {
+            self.leave_pools(target).await?;
+        }
+        Ok(outcome)
     }
 }
 
@@ -103,15 +119,23 @@ impl BackEnd for UniformSet<'_> {
 
     async fn drain(&self, target: &OperationTarget) -> ProviderResult<InstanceObservation> {
         let members = self.submit(target, "drain", RowOperation::Leave).await?;
-        let id = self.machine_id(&members, target);
-        let rejection = self.inner.set_down(&members.set, id).await?;
-        if rejection.is_some() {
-            self.leave_pools(target).await?;
-        }
+        let outcome = self.stop_connections(target, &members).await?;
         Ok(InstanceObservation {
-            rejection,
+            rejection: outcome.into_rejection(),
             ..self.find_instance(&members, target, "drain")?
         })
+    }
+
+    async fn resume_drain(&self, target: &OperationTarget) -> ProviderResult<bool> {
+        if !self.set.record.drains_by_admin_state() {
+            return Ok(false);
+        }
+        let members = self.members(self.inner.clock.monotonic()).await?;
+        let row = (target.id.parse().ok()).and_then(|slot| members.table.cells.get(&slot));
+        if !row.is_some_and(|row| row.out) {
+            return Ok(false);
+        }
+        Ok(self.stop_connections(target, &members).await? != DownOutcome::Unchanged)
     }
 
     async fn undrain(&self, target: &OperationTarget) -> ProviderResult<InstanceObservation> {

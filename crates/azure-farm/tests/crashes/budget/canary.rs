@@ -40,23 +40,6 @@ impl CanaryCase {
         }
     }
 
-    /// A fleet with the default drain timeout and health interval.
-    fn fleet(&self, subnet: &str) -> FleetSpec {
-        let port = oast_daemon::testing::closed_address().port();
-        let fleet = from_value(json!({
-            "name": "shop", "team": "shop", "provider": "azure",
-            "sets": [{"name": "web", "region": REGION, "count": 1}],
-            "listen": "203.0.113.1:80", "serve": {"port": port},
-            "health": {"http": {"port": port, "path": "/", "status": 200}, "interval": "2s",
-                "timeout": "10ms", "healthy_after": 1, "unhealthy_after": 3},
-            "drain": {"timeout": "30s"},
-            "channel": {"image": "shop", "channel": "candidate"},
-            "azure": {"size": self.size, "subnet": subnet,
-                "options": {"extensions": self.extensions}},
-        }));
-        fleet.expect("a fleet")
-    }
-
     /// Prints the parts, and returns their sum.
     async fn measure(&self, stage: &Stage) -> Duration {
         let farm = Farm::new(stage).await;
@@ -65,7 +48,10 @@ impl CanaryCase {
         farm.bench.tell("guests", &state);
         farm.bench
             .tell("settings", &json!({"durationsSteady": true}));
-        let (copies, fleet) = (&town.parts.copies, self.fleet(&town.subnet));
+        let copies = &town.parts.copies;
+        let options = json!({"extensions": self.extensions});
+        let fleet =
+            fleet_of(&json!({"size": self.size, "subnet": town.subnet, "options": options}));
         town.takes(async {
             let first = copy(stage, 1, &json!({}), PublishMode::Full);
             let attempt = town.attempt(1);
@@ -107,6 +93,39 @@ impl CanaryCase {
     }
 }
 
+/// A fleet of one instance, with the default drain timeout and health interval.
+pub(super) fn fleet_of(azure: &Value) -> FleetSpec {
+    let port = oast_daemon::testing::closed_address().port();
+    let fleet = from_value(json!({
+        "name": "shop", "team": "shop", "provider": "azure",
+        "sets": [{"name": "web", "region": REGION, "count": 1}],
+        "listen": "203.0.113.1:80", "serve": {"port": port},
+        "health": {"http": {"port": port, "path": "/", "status": 200}, "interval": "2s",
+            "timeout": "10ms", "healthy_after": 1, "unhealthy_after": 3},
+        "drain": {"timeout": "30s"},
+        "channel": {"image": "shop", "channel": "candidate"},
+        "azure": azure,
+    }));
+    fleet.expect("a fleet")
+}
+
+/// A batch for that instance, without an image.
+pub(super) fn batch_of(fleet: &FleetSpec, action: &Value) -> AssignedBatch {
+    let order = json!({"fleet": "shop", "generation": 1, "instances": ["web-0"],
+        "action": action, "batch": 0});
+    AssignedBatch {
+        order: from_value(order).expect("an order"),
+        fleet: fleet.clone(),
+        image: None,
+        gates: Vec::new(),
+        healthy_deadline: Duration::from_secs(600),
+        good: None,
+        daemons: Vec::new(),
+        failed: None,
+        settings: None,
+    }
+}
+
 impl Town<'_> {
     /// An attempt that is in contact with the leader for a day.
     pub(super) fn attempt(&self, number: u64) -> TaskAttempt {
@@ -118,39 +137,33 @@ impl Town<'_> {
         TaskAttempt::standalone(task, lease, self.farm.attempt(number).log)
     }
 
+    pub(super) fn executor(&self) -> BatchExecutor {
+        let clock = Arc::new(self.clock.clone());
+        BatchExecutor {
+            provider: Arc::new(self.parts.fleets.clone()),
+            guests: oast_worker::fleets::guest::GuestClient::standalone(clock.clone()),
+            clock,
+        }
+    }
+
     /// Runs a batch until the worker sees its VM running.
-    async fn deploy(&self, fleet: &FleetSpec, number: u32, route: Option<CopyRoute>) {
+    pub(super) async fn deploy(&self, fleet: &FleetSpec, number: u32, route: Option<CopyRoute>) {
         let version = VersionRef {
             image: "shop".parse().expect("a name"),
             number,
         };
-        let order = json!({"fleet": "shop", "generation": 1, "instances": ["web-0"],
-            "action": {"deploy": version}, "batch": 0});
         let batch = AssignedBatch {
-            order: from_value(order).expect("an order"),
-            fleet: fleet.clone(),
             image: Some(DeployImage {
-                version,
+                version: version.clone(),
                 layers: Vec::new(),
                 disk: self.farm.stage.image.disk,
                 run: Some(RunId(Seq::from_u64(number.into()))),
                 route,
                 app: None,
             }),
-            gates: Vec::new(),
-            healthy_deadline: Duration::from_secs(600),
-            good: None,
-            daemons: Vec::new(),
-            failed: None,
-            settings: None,
+            ..batch_of(fleet, &json!({"deploy": version}))
         };
-        let executor = BatchExecutor {
-            provider: Arc::new(self.parts.fleets.clone()),
-            guests: oast_worker::fleets::guest::GuestClient::standalone(Arc::new(
-                self.clock.clone(),
-            )),
-            clock: Arc::new(self.clock.clone()),
-        };
+        let executor = self.executor();
         let running = async {
             let mut changes = self.parts.fleets.watch("shop");
             while let Some(seen) = changes.next().await {
