@@ -321,5 +321,7 @@ features! {
         SerialLogs = "serial-logs",
         /// Windows images have services and commands, and steps for `cmd`.
         WindowsServices = "windows-services",
+        /// Every version with a revoked layer is marked, even one that an earlier rule restored.
+        LastingRevocations = "lasting-revocations",
     }
 }

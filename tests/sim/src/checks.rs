@@ -83,6 +83,8 @@ pub struct Checks {
     pub pushes: hosted::HostedPushes,
     /// A migration skips no phase.
     pub migrations: hosted::MigrationPhases,
+    /// Nothing uses a revoked layer.
+    pub revocations: revoked::Revocations,
     /// Registers are linearizable.
     pub registers: registers::Registers,
     /// Rollouts keep their promises, whatever the user does.

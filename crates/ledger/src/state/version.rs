@@ -21,6 +21,7 @@ use oast_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::fleets::defaults;
+use super::runs::revoke;
 use super::teams::users;
 use super::{Command, CommandRejection, CommandReply, FarmRecord, Ledger};
 
@@ -240,6 +241,10 @@ pub(super) fn raise_cluster_version(
     }
     if from < Feature::StoredDefaults.cluster_version() && ledger.has(Feature::StoredDefaults) {
         defaults::store_for_existing(ledger, from);
+    }
+    let lasting = Feature::LastingRevocations;
+    if from < lasting.cluster_version() && ledger.has(lasting) {
+        revoke::mark_restored_versions(ledger);
     }
     Ok(CommandReply::Done)
 }

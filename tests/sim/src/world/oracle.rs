@@ -21,7 +21,7 @@ use raft::eraftpb::EntryType;
 use crate::bugs::{Bug, planted};
 use crate::checks::digests::Point;
 use crate::checks::promises::Outside;
-use crate::checks::{boundary, expiry, hosted, revoked, sharing};
+use crate::checks::{boundary, expiry, hosted, sharing};
 use crate::machine::{SimMachine, SimView};
 use crate::member::Node;
 use crate::world::World;
@@ -204,7 +204,7 @@ impl World {
                 let wrong = self.checks.quotas.compare(self.oracle.ledger());
                 self.record_violation(wrong);
             }
-            let wrong = revoked::check_revocations(self.oracle.ledger());
+            let wrong = self.checks.revocations.check_state(self.oracle.ledger());
             self.record_violation(wrong);
             let wrong = self.checks.replicas.check_state(self.oracle.ledger());
             self.record_violation(wrong);
@@ -332,6 +332,7 @@ impl World {
         let ledger = self.oracle.ledger();
         self.checks.service.applied(ledger, request, applied);
         self.checks.effects.applied(ledger);
+        self.checks.revocations.applied(ledger, &request.command);
         self.checks.releases.applied(ledger, applied);
         if let (Command::Reorganize(change), Ok(CommandReply::Done)) =
             (&request.command, &applied.result)

@@ -192,6 +192,23 @@ fn mark_versions(ledger: &mut Ledger, all: &BTreeMap<Digest, Digest>) -> Vec<Ver
     marked
 }
 
+/// Marks the versions with a revoked layer that were restored together with their parent, as they
+/// were below cluster version 3.
+pub(crate) fn mark_restored_versions(ledger: &mut Ledger) {
+    let unmarked = ledger
+        .versions
+        .iter()
+        .filter(|(_, it)| it.revoked.is_none());
+    let hit = unmarked.filter_map(|(version, record)| {
+        let (_, revocation) = ledger.revoked_layer_of(&record.image)?;
+        Some((version.clone(), revocation.clone()))
+    });
+    for (version, revocation) in Vec::from_iter(hit) {
+        let record = ledger.versions.get_mut(&version).expect("found above");
+        record.revoked = Some(revocation);
+    }
+}
+
 /// Marks the versions that were made from one with a revoked layer, but do not contain that layer.
 fn mark_copies(ledger: &mut Ledger, all: &BTreeMap<Digest, Digest>) -> Vec<VersionRef> {
     let mut copies: BTreeMap<VersionRef, Digest> = BTreeMap::new();

@@ -7,6 +7,8 @@ use crate::state::tests::*;
 
 pub(crate) const STEPS: &str = "apiVersion: oast/v1\nname: web\nteam: payments\ntriggers: [{ git: {} }]\nbake:\n  from: debian-12\n  steps:\n    - run: first\n    - run: second\npublish: { image: web, channel: candidate }\n";
 
+const CHILD: &str = "apiVersion: oast/v1\nname: app\nteam: payments\ntriggers: [{ git: {} }]\nbake:\n  from: { image: web, channel: candidate }\n  steps:\n    - run: own\npublish: { image: app, channel: candidate }\n";
+
 pub(crate) fn text_pipeline(text: &str) -> Pipeline {
     let checked = parse_pipeline("oast.yaml", text);
     checked.value.expect("a good pipeline")
@@ -174,8 +176,7 @@ fn revoking_a_layer_revokes_the_layers_and_versions_built_on_it() {
     let second = layer("second", Some(&first), "1");
     let own = layer("own", Some(&second), "1");
     world.publish(STEPS, &[&base, &first, &second], &[&base, &first, &second]);
-    let child = "apiVersion: oast/v1\nname: app\nteam: payments\ntriggers: [{ git: {} }]\nbake:\n  from: { image: web, channel: candidate }\n  steps:\n    - run: own\npublish: { image: app, channel: candidate }\n";
-    world.publish(child, &[&base, &first, &second, &own], &[&second, &own]);
+    world.publish(CHILD, &[&base, &first, &second, &own], &[&second, &own]);
     let other = STEPS.replace("image: web", "image: other");
     world.publish(&other, &[&base], &[&base, &base, &base]);
     let (open, token) = world.bake(STEPS);
@@ -273,7 +274,7 @@ fn revoking_a_layer_revokes_the_layers_and_versions_built_on_it() {
     assert_eq!(world.farm_layer("first"), Some(again.manifest));
 
     // A run that uses the version as its base gets an error.
-    let (_, token) = world.bake(child);
+    let (_, token) = world.bake(CHILD);
     let Some(WorkOrder::Bake { images, .. }) = world.ledger.assignment(token).map(|own| own.work)
     else {
         panic!("no bake")
@@ -283,6 +284,32 @@ fn revoking_a_layer_revokes_the_layers_and_versions_built_on_it() {
 
 /// It had the layer before, or made the very same again: nothing comes of it, and the next attempt
 /// begins below.
+#[test]
+fn restoring_a_parent_leaves_no_child_with_a_revoked_layer_usable() {
+    for version in [2, 3, 4, VERSION] {
+        let mut world = World::of_version(version);
+        let base = layer("base", None, "1");
+        let own = layer("own", Some(&base), "1");
+        world.publish(STEPS, &[&base], &[&base, &base, &base]);
+        world.publish(CHILD, &[&base, &own], &[&base, &own]);
+        let revoke = |reason: Option<&str>| Command::RevokeVersion {
+            version: name("web:1"),
+            reason: reason.map(str::to_owned),
+        };
+        world.farm(revoke(Some("it leaks")));
+        world.revoke(own.key).expect("revoked");
+        world.farm(revoke(None));
+        let is_revoked = |world: &World, version: &str| {
+            let record = world.ledger.versions().get(&name::<VersionRef>(version));
+            record.expect("kept").revoked.is_some()
+        };
+        // The released rule below version 3 restores the child too, until the upgrade.
+        assert_eq!(is_revoked(&world, "app:1"), version >= 3, "{version}");
+        world.farm(Command::RaiseVersion { to: VERSION });
+        assert!(is_revoked(&world, "app:1") && !is_revoked(&world, "web:1"));
+    }
+}
+
 #[test]
 fn a_revoked_layer_that_a_worker_reports_again_is_rejected() {
     let mut world = World::of_version(2);
