@@ -439,7 +439,14 @@ fn lost(old: &Value, new: &Value, place: &str) -> Vec<String> {
             .iter()
             .flat_map(|(key, value)| {
                 let found = new.get(key).unwrap_or(&Value::Null);
-                lost(value, found, &format!("{place}.{key}"))
+                // Within seconds, the farm records that this test uses its token.
+                let is_own_use = key == "lastUsedAtMs"
+                    && old.get("name").is_some_and(|name| name == "admin")
+                    && found.as_u64() > value.as_u64();
+                match is_own_use {
+                    true => Vec::new(),
+                    false => lost(value, found, &format!("{place}.{key}")),
+                }
             })
             .collect(),
         (Value::Array(old), Value::Array(new)) if old.len() == new.len() => (0..)
