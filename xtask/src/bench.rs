@@ -54,7 +54,8 @@ pub fn measure_canary(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool>
 pub fn measure_endurance(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     test::provide_host_tools()?;
     let mut bench = build_bench(workspace, "endurance")?;
-    dist::run(workspace, &["--no-image"])?;
+    // As in the tests, the package is only installed: `cargo xtask dist` judges its size.
+    dist::run(workspace, &["--no-image", "--any-size"])?;
     bench.env("OAST_PACKAGE", dist::latest_debian_package(workspace)?);
     run_to_completion(bench.args(args))
 }
