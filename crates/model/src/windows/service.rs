@@ -34,7 +34,8 @@ pub fn service_command_fault(line: &str) -> Option<CommandFault> {
     }
     let words = split_words(&line);
     let (program, arguments) = words.split_first()?;
-    if program.text == "&" || program.text.contains('=') && !program.text.contains(['\\', '/']) {
+    let is_assignment = program.text.contains('=') && !program.text.contains(['\\', '/']);
+    if is_assignment || ["&", r#""""#].contains(&program.text.as_str()) {
         return Some((
             "a service's command must start with its program",
             "remove what is before it; variables belong in the fleet's `settings.env`",
@@ -98,14 +99,18 @@ fn program_fault(program: &CommandWord, arguments: &[CommandWord]) -> Option<Com
 
 fn argument_fault(word: &CommandWord) -> Option<CommandFault> {
     let unquoted = &word.unquoted;
+    let why = "no shell expands a variable in a service's command";
+    if word.text.to_ascii_lowercase().contains("$env:") {
+        let fix = "write out the value, or let the program read the variable";
+        return Some((why, fix));
+    }
     let has_variable = unquoted.starts_with('$')
         || ["=$", "${", "$("]
             .iter()
-            .any(|start| unquoted.contains(start))
-        || word.text.to_ascii_lowercase().contains("$env:");
+            .any(|start| unquoted.contains(start));
     if has_variable {
         return Some((
-            "no shell expands a variable in a service's command",
+            why,
             "write out the value, or let the program read the variable; put a `$` that is meant in double quotes",
         ));
     }
@@ -228,6 +233,7 @@ mod tests {
             ("w.exe --name=$(hostname)", "expands"),
             ("a.exe run; b.exe", "no shell"),
             ("a.exe ` -x", "no shell"),
+            (r#""" --fast"#, "start with its program"),
             ("app.py", "a script"),
             ("cscript run.vbs", "a script"),
             ("dotnet Worker.dll", "System32"),
@@ -238,6 +244,15 @@ mod tests {
                 fault.is_some_and(|why| why.contains(expected)),
                 "{line}: {fault:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_hint_offers_double_quotes_only_where_they_are_accepted() {
+        for argument in ["$PORT", "$env:PORT"] {
+            let (_, hint) = service_command_fault(&format!("w.exe {argument}")).unwrap();
+            let quoted = service_command_fault(&format!(r#"w.exe "{argument}""#));
+            assert_eq!(hint.contains("double quotes"), quoted.is_none(), "{hint}");
         }
     }
 
