@@ -1,7 +1,7 @@
 //! What can be wrong with a running fleet. The ledger stores these facts, and they get their words here.
 
 use std::fmt;
-use std::mem::Discriminant;
+use std::mem::discriminant;
 
 use oast_model::names::InstanceName;
 use serde::{Deserialize, Serialize};
@@ -82,20 +82,19 @@ impl FleetFault {
         }
     }
 
-    /// Its variant.
-    pub(crate) const fn kind(&self) -> Discriminant<FleetFault> {
-        std::mem::discriminant(self)
+    /// Whether both are one failure, however bad. The failed requests of two releases are two.
+    pub(crate) fn is_same_kind(&self, other: &FleetFault) -> bool {
+        match (self, other) {
+            (Self::Requests { release, .. }, Self::Requests { release: other, .. }) => {
+                release == other
+            }
+            _ => discriminant(self) == discriminant(other),
+        }
     }
 
     /// Whether both are one failure, whatever their numbers and instances are.
     pub(crate) fn is_like(&self, other: &FleetFault) -> bool {
-        let is_same_kind = match (self, other) {
-            (Self::Requests { release, .. }, Self::Requests { release: other, .. }) => {
-                release == other
-            }
-            _ => self.kind() == other.kind(),
-        };
-        is_same_kind && self.severity() == other.severity()
+        self.is_same_kind(other) && self.severity() == other.severity()
     }
 
     /// The state of a fleet that has only this fault.

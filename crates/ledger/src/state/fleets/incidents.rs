@@ -119,7 +119,7 @@ impl FleetIncidents {
     /// Whether the open incident has had a fault of this kind.
     fn has_had(&self, fault: &FleetFault) -> bool {
         let mut reports = self.events.iter().rev().map_while(|it| it.report.as_ref());
-        reports.any(|report| report.fault.kind() == fault.kind())
+        reports.any(|report| report.fault.is_same_kind(fault))
     }
 
     /// When each remembered incident began, oldest first.

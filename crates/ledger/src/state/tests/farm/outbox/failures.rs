@@ -465,14 +465,20 @@ fn faults_that_take_turns_for_an_hour_are_each_announced_once() {
 }
 
 #[test]
-fn a_release_that_fails_like_the_one_before_it_has_an_event_but_no_message() {
-    let mut farm = WatchedFarm::new();
-    farm.count_requests(10, 100);
-    farm.pass(120);
-    farm.world.seen.releases[0].release = "web:1".to_owned();
-    farm.pass(11);
-    assert_eq!(prod(&farm.world).incidents.events.len(), 2);
-    assert_eq!(farm.titles(), [FAILING]);
+fn a_release_that_fails_like_the_one_before_it_has_one_message_if_it_began_later() {
+    for (replaced_after, messages) in [(30, 1), (120, 2)] {
+        let mut farm = WatchedFarm::new();
+        farm.count_requests(10, 100);
+        let first = farm.world.seen.releases[0].release.clone();
+        farm.pass(replaced_after);
+        for (release, events) in [("web:1", 2), (first.as_str(), 3), ("web:1", 4)] {
+            farm.world.seen.releases[0].release = release.to_owned();
+            farm.pass(120);
+            assert_eq!(prod(&farm.world).incidents.events.len(), events);
+            assert_eq!(farm.titles(), [FAILING, FAILING][..messages]);
+        }
+        assert_eq!(farm.last_text().contains("web:1 failed"), messages == 2);
+    }
 }
 
 #[test]
