@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use oast_ledger::rollout::{
-    GateChart, RolloutJudgment, TrackInput, TrackStop, approval_effect, gate_charts,
-    rejection_effect, remaining_work, track_stops,
+    GateChart, TrackInput, TrackStop, approval_effect, gate_charts, rejection_effect,
+    remaining_work, track_stops,
 };
 use oast_ledger::state::{FleetRecord, Rollout, RolloutPhase};
 use oast_model::fleet::{GateOutcome, ObservedFleet};
@@ -160,20 +160,7 @@ fn review_notes(
     observation: Option<&ObservedFleet>,
     now: Timestamp,
 ) -> Vec<String> {
-    let mut notes = Vec::from_iter(
-        match observation.and_then(|seen| view.judgment_of(rollout, seen)) {
-            None => Some("The state of its instances is unknown.".to_owned()),
-            Some(RolloutJudgment::Sound(1)) => {
-                Some("The instance that has passed is still healthy.".to_owned())
-            }
-            Some(RolloutJudgment::Sound(count @ 2..)) => Some(format!(
-                "The {count} instances that have passed are still healthy."
-            )),
-            Some(other) => other
-                .objection()
-                .map(|why| format!("It cannot continue now: {why}.")),
-        },
-    );
+    let mut notes = view.describe_trial(rollout, observation, now);
     if rollout.approvals().len() < rollout.required_approvals() {
         let commits = rollout
             .from

@@ -11,6 +11,7 @@ use oast_model::pipeline::RolloutGate;
 use oast_model::reason::ReasonCode;
 use oast_model::time::Timestamp;
 
+use super::faults::ExaminedFleet;
 use super::plan::pending_gate;
 use super::probe::probed_batch;
 use super::services::{ServiceVerdict, health_fault, judge_services};
@@ -75,6 +76,45 @@ impl Ledger {
             in_repair: &self.busy_instances(fleet),
             rejection: self.earlier_rejection(rollout).as_ref(),
         }))
+    }
+
+    /// How an open rollout's fleet is doing, in sentences for those who decide about it.
+    pub fn describe_trial(
+        &self,
+        rollout: &Rollout,
+        seen: Option<&ObservedFleet>,
+        now: Timestamp,
+    ) -> Vec<String> {
+        let fleet = self.fleets().get(&rollout.fleet);
+        let judgment = seen.and_then(|seen| self.judgment_of(rollout, seen));
+        let (Some(fleet), Some(seen), Some(judgment)) = (fleet, seen, judgment) else {
+            return vec!["The state of its instances is unknown.".to_owned()];
+        };
+        // A fault that no gate measures stops nothing, but nobody should approve without knowing it.
+        let mut faults: Vec<String> = Vec::new();
+        if seen.error.is_none() {
+            let examination = ExaminedFleet {
+                fleet,
+                rollout: Some(rollout),
+                seen,
+                now,
+            };
+            faults.extend(examination.faults().iter().map(ToString::to_string));
+            faults.extend(examination.unproven_recovery());
+        }
+        let verdict = match judgment {
+            RolloutJudgment::Sound(1) if faults.is_empty() => {
+                Some("The instance that has passed is still healthy.".to_owned())
+            }
+            RolloutJudgment::Sound(count @ 2..) if faults.is_empty() => Some(format!(
+                "The {count} instances that have passed are still healthy."
+            )),
+            other => other
+                .objection()
+                .map(|why| format!("It cannot continue now: {why}.")),
+        };
+        let warnings = faults.iter().map(|fault| format!("Warning: {fault}."));
+        verdict.into_iter().chain(warnings).collect()
     }
 }
 

@@ -482,6 +482,33 @@ fn a_release_that_fails_like_the_one_before_it_has_one_message_if_it_began_later
 }
 
 #[test]
+fn an_approver_is_not_told_that_a_canary_which_fails_requests_is_healthy() {
+    let mut farm = WatchedFarm::new();
+    script::declare(&mut farm.world, script::APPROVAL);
+    script::deploy(&mut farm.world, "c3");
+    let mut notes_with = |errors: u64, total: u64| {
+        farm.count_requests(errors, total);
+        farm.world.seen.releases[0].release = script::open(&farm.world).new_release().to_string();
+        farm.pass(11);
+        let World { ledger, seen, .. } = &farm.world;
+        ledger.describe_trial(script::open(&farm.world), Some(seen), farm.world.now)
+    };
+    let healthy = ["The instance that has passed is still healthy."];
+    assert_eq!(notes_with(0, 40), healthy);
+    assert_eq!(
+        notes_with(10, 40),
+        [
+            "Warning: web:3 failed 10 of 40 requests (25%) within a minute: OperationalError: no database."
+        ]
+    );
+    assert_eq!(
+        notes_with(0, 0),
+        ["Warning: web:3 has had too few requests since it failed 10 of 40."]
+    );
+    assert_eq!(notes_with(0, 40), healthy);
+}
+
+#[test]
 fn a_shortage_is_announced_only_if_no_repair_ends_it() {
     let mut farm = WatchedFarm::new();
     farm.break_instances(1);
