@@ -2,7 +2,7 @@
 
 use oast_model::excerpt;
 use oast_model::names::TeamName;
-use oast_model::reason::EndReason;
+use oast_model::reason::{EndReason, ReasonCode};
 use oast_model::resource::NotificationEvent;
 
 use super::{failure, one_line};
@@ -92,6 +92,11 @@ fn notice_title(notice: &TeamNotice) -> String {
     match (notice.event, &notice.restored) {
         (NotificationEvent::Approval, _) => format!("Approval needed: {version} on fleet {fleet}"),
         (NotificationEvent::Paused, _) => format!("Rollout paused: {version} on fleet {fleet}"),
+        (NotificationEvent::Rollback, Some(_)) if was_never_deployed(notice) => {
+            let is_same = notice.version == notice.restored;
+            let change = if is_same { "a change to " } else { "" };
+            format!("Not deployed: {change}{version} on fleet {fleet}")
+        }
         (NotificationEvent::Rollback, Some(restored))
             if notice.version.as_ref() == Some(restored) =>
         {
@@ -113,6 +118,14 @@ fn notice_title(notice: &TeamNotice) -> String {
             failure::failure_title(notice, &fleet)
         }
     }
+}
+
+/// Whether the rollout ended before its first batch, so that there was nothing to roll back.
+fn was_never_deployed(notice: &TeamNotice) -> bool {
+    let code = notice.reason.as_ref().and_then(EndReason::code);
+    let is_unchanged = matches!(code.as_deref(), Some(ReasonCode::FleetUnchanged { .. }));
+    // A user's rollback can succeed without a batch.
+    is_unchanged && notice.by.is_none()
 }
 
 fn commit_line(notice: &TeamNotice) -> Option<String> {
@@ -150,6 +163,23 @@ mod tests {
         };
         let text = NoticeText::of(&notice, 0);
         assert_eq!(text.lines, ["Reason: gate failed: 3 errors"]);
+    }
+
+    #[test]
+    fn a_rollout_that_changed_no_instance_is_not_called_rolled_back() {
+        let reason = ReasonCode::FleetUnchanged {
+            fleet: "web-prod".parse().unwrap(),
+            cause: Box::new("hook `migrate` exited with code 1".into()),
+        };
+        let notice = TeamNotice {
+            fleet: "web-prod".parse().ok(),
+            version: "web:3".parse().ok(),
+            restored: "web:2".parse().ok(),
+            reason: Some(reason.into()),
+            ..TeamNotice::new(NotificationEvent::Rollback, "shop".parse().unwrap())
+        };
+        let title = NoticeText::of(&notice, 0).title;
+        assert_eq!(title, "Not deployed: web:3 on fleet web-prod");
     }
 
     #[test]
