@@ -61,10 +61,13 @@ impl FleetDeployment {
 
 /// The reason of an outage, and the known obstacles of a fleet that has a version.
 fn fleet_warnings(fleet: &v1::Fleet) -> Vec<String> {
-    // A rollback outranks the fault that it is for, which its reason still names.
     let states = ["down", "degraded", "failing", "unknown", "rolling_back"];
-    let status = fleet.status.iter();
-    let outage = status.filter(|status| states.contains(&&*status.state));
+    // A wait or a restore is listed elsewhere, but its reason also names the faults that it outranks.
+    let has_others = |status: &v1::StatusSummary| status.reason.contains("; ");
+    let outage = fleet.status.iter().filter(|status| match &*status.level {
+        "critical" => true,
+        level => states.contains(&&*status.state) || level == "warning" && has_others(status),
+    });
     let obstacles = fleet.warnings.iter().filter(|_| !fleet.good.is_empty());
     outage
         .map(|status| &status.reason)
@@ -333,15 +336,30 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_stays_a_warning_while_its_release_is_rolled_back() {
-        let reason = "rollback to web:1 by ann; web:2 failed 9 of 9 requests";
-        let mut fleet = fleet("prod", "web:1", &["web:2"]);
-        fleet.status = Some(v1::StatusSummary {
-            state: "rolling_back".into(),
-            level: "warning".into(),
-            reason: reason.into(),
-        });
-        assert_eq!(fleet_warnings(&fleet), [reason]);
+    fn a_fault_stays_a_warning_whichever_condition_outranks_it() {
+        let fault = "; web:2 failed 9 of 9 requests";
+        for (state, level, own, is_alone_a_warning) in [
+            ("rolling_back", "warning", "rollback to web:1 by ann", true),
+            ("failed", "critical", "ro-7 failed", true),
+            ("revoked", "critical", "its target web:2 is revoked", true),
+            ("awaiting_approval", "warning", "ro-7: 0 of 1", false),
+            ("paused", "warning", "ro-7: paused by ann", false),
+            ("stalled", "warning", "ro-7: no worker", false),
+            ("kept", "warning", "not managed since the restore", false),
+        ] {
+            let warnings = |reason: &str| {
+                let mut fleet = fleet("prod", "web:1", &["web:2"]);
+                fleet.status = Some(v1::StatusSummary {
+                    state: state.into(),
+                    level: level.into(),
+                    reason: reason.into(),
+                });
+                fleet_warnings(&fleet)
+            };
+            let reason = format!("{own}{fault}");
+            assert_eq!(warnings(&reason), [reason]);
+            assert_eq!(warnings(own).len(), usize::from(is_alone_a_warning));
+        }
     }
 
     #[test]
