@@ -181,7 +181,7 @@ fn render_releases(overview: &v1::FleetOverview) -> String {
         };
         rows.push(row(name.to_owned(), 0));
         let previous = review.previous.as_ref();
-        rows.extend(previous.map(|it| row(format!("after {}", it.release), 1)));
+        rows.extend(previous.map(|it| row(format!("(it replaced {})", it.release), 1)));
         let omission = Some(&review.omission).filter(|text| !text.is_empty());
         let mut lines = review.new_error_lines.iter().chain(omission).peekable();
         if lines.peek().is_none() || previous.is_none() && overview.releases.len() > 1 {
@@ -250,7 +250,7 @@ mod tests {
         let words = Vec::from_iter(text.split_whitespace()).join(" ");
         for part in [
             "·▁█ 10 %",
-            "web:2 10/s 10 % - - - 0 after web:1 10/s 0 %",
+            "web:2 10/s 10 % - - - 0 (it replaced web:1) 10/s 0 %",
             "New error lines in web:2: KeyError:",
         ] {
             assert!(words.contains(part), "{part} in {text}");
