@@ -6,9 +6,14 @@ use std::os::unix::fs::FileExt;
 
 use camino::Utf8Path;
 use oast_artifacts::data_extents;
+use oast_daemon::task::current_stop_token;
 
-/// Copies `from` to the new file `to`.
+/// The most that is copied after the copy is no longer needed.
+const PIECE_BYTES: u64 = 8 << 20;
+
+/// Copies `from` to the new file `to`. It fails as soon as the work that needs it has ended.
 pub fn copy_with_holes(from: &Utf8Path, to: &Utf8Path) -> io::Result<()> {
+    ensure_needed()?;
     let source = File::open(from)?;
     let target = File::options()
         .read(true)
@@ -22,7 +27,8 @@ pub fn copy_with_holes(from: &Utf8Path, to: &Utf8Path) -> io::Result<()> {
     for extent in data_extents(&source)? {
         let (mut read, mut write) = (extent.start, extent.start);
         while read < extent.end {
-            let left = usize::try_from(extent.end - read).expect("64-bit host");
+            ensure_needed()?;
+            let left = usize::try_from((extent.end - read).min(PIECE_BYTES)).expect("one piece");
             // Advances both offsets by what it copied.
             match rustix::fs::copy_file_range(
                 &source,
@@ -54,14 +60,58 @@ pub fn copy_with_holes(from: &Utf8Path, to: &Utf8Path) -> io::Result<()> {
     Ok(())
 }
 
+fn ensure_needed() -> io::Result<()> {
+    match current_stop_token().is_cancelled() {
+        true => Err(io::Error::other("the copy is no longer needed")),
+        false => Ok(()),
+    }
+}
+
 fn copy_through_memory(source: &File, target: &File, start: u64, end: u64) -> io::Result<()> {
     let mut buffer = vec![0; 1 << 20];
     let mut at = start;
     while at < end {
+        ensure_needed()?;
         let part = usize::try_from((end - at).min(1 << 20)).expect("at most 1 MiB");
         source.read_exact_at(&mut buffer[..part], at)?;
         target.write_all_at(&buffer[..part], at)?;
         at += part as u64;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
+    use oast_daemon::task::{run_holding, with_held_resources};
+
+    use super::*;
+
+    #[test]
+    fn a_file_is_copied_in_pieces_unless_its_work_has_ended() -> io::Result<()> {
+        let folder = tempfile::tempdir()?;
+        let folder = Utf8Path::from_path(folder.path()).expect("a UTF-8 path");
+        let (from, whole, late) = (folder.join("a"), folder.join("b"), folder.join("c"));
+        let bytes = b"7 bytes".repeat(usize::try_from(PIECE_BYTES / 3).expect("a few pieces"));
+        std::fs::write(&from, &bytes)?;
+
+        let work = pin!(run_holding((), async {
+            let needed = copy_with_holes(&from, &whole);
+            (
+                needed,
+                with_held_resources(|| copy_with_holes(&from, &late)),
+            )
+        }));
+        let Poll::Ready((needed, outlives)) = work.poll(&mut Context::from_waker(Waker::noop()))
+        else {
+            panic!("the work waits for nothing");
+        };
+        needed?;
+        assert!(std::fs::read(&whole)? == bytes);
+        let error = outlives().expect_err("its work has ended");
+        assert_eq!(error.to_string(), "the copy is no longer needed");
+        Ok(())
+    }
 }
