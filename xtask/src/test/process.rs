@@ -17,6 +17,8 @@ const SIGN_OF_LIFE: Duration = Duration::from_secs(60);
 
 /// How many lines of a failed suite's output are shown.
 const SHOWN_LINES: usize = 80;
+/// How many lines of each earlier error are shown.
+const ERROR_LINES: usize = 8;
 
 /// How a process ended.
 pub struct ProcessResult {
@@ -110,21 +112,50 @@ pub fn run(
     let output = String::from_utf8_lossy(&bytes).into_owned();
     let succeeded = status.success() && !is_overdue;
     if !succeeded {
-        let lines: Vec<&str> = output.lines().collect();
-        let end = &lines[lines.len().saturating_sub(SHOWN_LINES)..];
         // Print in one call, so that no other suite's lines are interleaved.
         println!(
-            "test: `{name}` ended with {status}; the end of {}:\n    {}",
+            "test: `{name}` ended with {status}; from {}:\n    {}",
             log.display(),
-            end.join("\n    ")
+            excerpt(&output).join("\n    ")
         );
     }
     Ok(ProcessResult { succeeded, output })
 }
 
+/// The end of a failed suite's output, after the errors that come before it. A scenario follows its
+/// error with the logs of a whole farm.
+fn excerpt(output: &str) -> Vec<&str> {
+    let lines: Vec<&str> = output.lines().collect();
+    let (before, end) = lines.split_at(lines.len().saturating_sub(SHOWN_LINES));
+    let is_error =
+        |line: &str| line.trim_start().starts_with("Error: ") || line.contains("panicked at");
+    let mut shown = Vec::new();
+    for at in (0..before.len()).filter(|at| is_error(before[*at])) {
+        let error = &before[at..before.len().min(at + ERROR_LINES)];
+        // nextest prints each failure twice.
+        if shown.len() < SHOWN_LINES && !shown.contains(&error[0]) {
+            shown.extend(error);
+            shown.push("...");
+        }
+    }
+    shown.extend(end);
+    shown
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_is_shown_once_however_much_follows_it() {
+        let logs = "INFO a member's line\n".repeat(SHOWN_LINES * 2);
+        let output = format!("start\n    Error: no leader\n  in 9 s\n{logs}").repeat(2) + "end";
+        let shown = excerpt(&output);
+        assert_eq!(shown[..2], ["    Error: no leader", "  in 9 s"]);
+        assert_eq!(shown.len(), ERROR_LINES + 1 + SHOWN_LINES);
+        assert_eq!(shown.last(), Some(&"end"));
+        assert_eq!(excerpt("Error: short\nend"), ["Error: short", "end"]);
+    }
 
     #[test]
     fn an_overdue_suite_can_end_its_tests_and_still_fails() -> Result<()> {
