@@ -1,6 +1,6 @@
 //! The leader of three members exports to the simulated Log Analytics and to a trace collector.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::process::{Child, Stdio};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use oast_tests::collector::Collector;
 use oast_tests::farm::{Farm, Plan};
 use oast_tests::git::Copy;
 use oast_tests::small::{self, Small};
-use oast_tests::wait::{seen, until};
+use oast_tests::wait::{Seen, seen, until};
 use oast_tests::{http, need};
 use serde_json::{Value, json};
 
@@ -158,12 +158,17 @@ impl Scene {
             run: run.to_owned(),
             ..Default::default()
         };
-        let api = self.farm.api(self.farm.leader().await?)?;
-        let mut log = api.runs().tail_logs(request).await?.into_inner();
-        let mut lines = 0;
-        while let Some(message) = log.message().await? {
-            lines += message.lines.len();
-        }
+        // The generated client does not repeat a call that meets an election.
+        let lines = until("the run's log", LIMIT, async || {
+            let api = self.farm.api(self.farm.leader().await?)?;
+            let mut log = api.runs().tail_logs(request.clone()).await?.into_inner();
+            let mut lines = 0;
+            while let Some(message) = log.message().await? {
+                lines += message.lines.len();
+            }
+            Ok(Seen::This(lines))
+        })
+        .await?;
         ensure!(lines > 0, "{run} has no log");
         until("every line and the spans", LIMIT, async || {
             let rows = self.rows(LEADER)?;
@@ -195,11 +200,36 @@ impl Scene {
         .await
     }
 
+    fn metric(&self, member: usize, series: &str) -> Result<Option<f64>> {
+        let page = http::get(&self.farm.address(member), "/metrics")?.body;
+        let value = page.lines().find_map(|line| line.strip_prefix(series));
+        Ok(value.and_then(|value| value.trim().parse().ok()))
+    }
+
+    /// Each leader sends a record once. A busy machine may have had more than one leader.
+    fn no_leader_repeats(&self, rows: &[Value]) -> Result<()> {
+        let mut leaders = 0.0;
+        for member in 1..=MEMBERS.len() {
+            let won = self.metric(member, "oast_raft_elections_won_total")?;
+            leaders += won.context("the count of elections")?;
+        }
+        let mut copies = BTreeMap::<&str, u32>::new();
+        for row in rows {
+            *copies
+                .entry(row["EventId"].as_str().context("an id")?)
+                .or_default() += 1;
+        }
+        copies.retain(|_, count| f64::from(*count) > leaders);
+        ensure!(
+            copies.is_empty(),
+            "duplicates from {leaders} leaders: {copies:?}"
+        );
+        Ok(())
+    }
+
     async fn is_above_zero(&self, member: usize, series: &str) -> Result<()> {
         until(series, LIMIT, async || {
-            let page = http::get(&self.farm.address(member), "/metrics")?.body;
-            let value = page.lines().find_map(|line| line.strip_prefix(series));
-            let value = value.and_then(|value| value.trim().parse::<f64>().ok());
+            let value = self.metric(member, series)?;
             Ok(seen(
                 value.filter(|value| *value > 0.0).map(drop),
                 format!("{value:?}"),
@@ -252,10 +282,7 @@ impl Scene {
         )
         .await?;
         let rows = self.rows(LEADER)?;
-        ensure!(
-            rows.len() == self.ids(LEADER)?.len(),
-            "duplicates: {rows:#?}"
-        );
+        self.no_leader_repeats(&rows)?;
         for kind in ["audit", "fleet", "rollout", "batch", "bake", "step"] {
             ensure!(rows.iter().any(|row| row["Kind"] == kind), "no {kind}");
         }
