@@ -4,13 +4,14 @@ use oast_daemon::exit::ProcessExit;
 use oast_proto::v1;
 
 use super::rollout::control::{ControlArgs, send_control};
-use super::rollout::fetch_rollout;
+use super::rollout::review::warn_approver;
+use super::rollout::{fetch_rollout, resolve_rollout_id};
 use crate::client::FarmClient;
 use crate::command::block_on;
 use crate::command::status::is_from_repository;
 use crate::command::subject::{CommandSubject, fetch_fleet_list, only_choice};
 use crate::context::ConnectArgs;
-use crate::output::{DECLINED, OutputArgs, confirm_action};
+use crate::output::{DECLINED, OutputArgs, can_ask, confirm_action};
 
 /// Approve a rollout
 #[derive(Debug, clap::Args)]
@@ -22,7 +23,7 @@ pub struct Args {
     /// Reason to record
     #[arg(long, default_value = "")]
     reason: String,
-    /// Skip the confirmation, which is asked for only without an argument
+    /// Skip the confirmation, which is asked for without an argument, or after a warning
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -43,7 +44,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
     })
 }
 
-/// The fleet or rollout to approve, unless the user declines.
+/// The rollout to approve, unless the user declines.
 async fn choose_approval(client: &FarmClient, args: &Args) -> anyhow::Result<Option<String>> {
     let connect = &args.connect;
     let command = |rollout: &v1::Rollout| format!("oast approve {}", rollout.fleet);
@@ -58,16 +59,23 @@ async fn choose_approval(client: &FarmClient, args: &Args) -> anyhow::Result<Opt
         let rollout = only_choice(waiting, absence, command)?;
         let (release, fleet) = (rollout.new_release(), &rollout.fleet);
         let question = format!("Approve {release} on fleet {fleet}?");
+        warn_approver(client, &rollout.id).await;
         return Ok(confirm_action(&question, args.yes)?.then_some(rollout.id));
     };
-    let version = match CommandSubject::read_fleet_first(client, text).await? {
-        CommandSubject::Fleet(name) | CommandSubject::Rollout(name) => return Ok(Some(name)),
-        subject => subject.find_version(client, connect).await?,
+    let id = match CommandSubject::read_fleet_first(client, text).await? {
+        CommandSubject::Fleet(name) | CommandSubject::Rollout(name) => {
+            resolve_rollout_id(client, &name, true).await?
+        }
+        subject => {
+            let version = subject.find_version(client, connect).await?;
+            let mut waiting = fetch_waiting_rollouts(client, connect).await?;
+            waiting.retain(|rollout| rollout.to == version);
+            let absence = format!("no rollout of {version} waits for an approval");
+            only_choice(waiting, &absence, command)?.id
+        }
     };
-    let mut waiting = fetch_waiting_rollouts(client, connect).await?;
-    waiting.retain(|rollout| rollout.to == version);
-    let absence = format!("no rollout of {version} waits for an approval");
-    Ok(Some(only_choice(waiting, &absence, command)?.id))
+    let asks = warn_approver(client, &id).await && can_ask() && !args.yes;
+    Ok(confirm_action(&format!("Approve {id} anyway?"), !asks)?.then_some(id))
 }
 
 async fn fetch_waiting_rollouts(

@@ -4,7 +4,7 @@ pub(crate) mod control;
 mod grid;
 mod mistakes;
 pub(crate) mod retry_check;
-mod review;
+pub(crate) mod review;
 pub(crate) mod rollback;
 mod terraform;
 
@@ -203,9 +203,7 @@ pub fn run(args: &Args) -> anyhow::Result<ProcessExit> {
                 control::send_control(connect, output, "skip_hook", word).await
             }
             RolloutCommand::SkipSoak(args) => control::promote_rollout(connect, output, args).await,
-            RolloutCommand::Approve(word) => {
-                control::send_control(connect, output, "approve", word).await
-            }
+            RolloutCommand::Approve(word) => control::approve_rollout(connect, output, word).await,
             RolloutCommand::Retry(args) => control::retry_rollout(connect, output, args).await,
             RolloutCommand::Freeze(args) => control::freeze_rollouts(connect, output, args).await,
             RolloutCommand::Unfreeze(args) => {
@@ -304,7 +302,11 @@ fn comparison_path(rollout: &v1::Rollout) -> String {
 }
 
 /// Resolves an argument to a rollout id: the given id, or a fleet's active or last rollout.
-async fn resolve_rollout_id(client: &FarmClient, of: &str, active: bool) -> anyhow::Result<String> {
+pub(crate) async fn resolve_rollout_id(
+    client: &FarmClient,
+    of: &str,
+    active: bool,
+) -> anyhow::Result<String> {
     let of = id_in_url(of, "rollouts");
     if of.parse::<RolloutId>().is_ok() {
         return Ok(of.to_owned());

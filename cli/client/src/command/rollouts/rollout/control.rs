@@ -6,6 +6,7 @@ use oast_proto::v1;
 
 use super::mistakes::check_version;
 use super::retry_check::check_retry;
+use super::review::warn_approver;
 use super::rollback::warn_of_irreversible_hook;
 use super::{fetch_rollout, resolve_rollout_id};
 use crate::client::FarmClient;
@@ -371,6 +372,19 @@ pub async fn send_control(
     }
     output.one(&id, &json::Rollout::from(rollout), || text)?;
     Ok(ProcessExit::Ok)
+}
+
+/// Approves a rollout, after the warnings about it.
+pub async fn approve_rollout(
+    connect: &ConnectArgs,
+    output: OutputArgs,
+    word: &ControlArgs,
+) -> anyhow::Result<ProcessExit> {
+    let client = connect.client()?;
+    let of = resolve_rollout_id(&client, &word.of, true).await?;
+    warn_approver(&client, &of).await;
+    let reason = word.reason.clone();
+    send_control(connect, output, "approve", &ControlArgs { of, reason }).await
 }
 
 /// Promotes the soaking batch, or all remaining batches.

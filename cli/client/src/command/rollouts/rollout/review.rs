@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::client::FarmClient;
 use crate::command::images::compare::{commit_line, format_commit_range};
 use crate::json;
-use crate::output::strip_control_sequences;
+use crate::output::{inline_text, print_note, strip_control_sequences};
 
 /// Maximum calls for one overview. Each waits only briefly for commits that are still loading.
 const CALLS_MAX: usize = 10;
@@ -60,6 +60,24 @@ pub(super) async fn fetch_overview(
         }
     }
     Ok(overview)
+}
+
+/// Prints the warnings that `oast rollout status` has for an approver, and returns whether there
+/// were any. If the rollout cannot be read, the approval reports why.
+pub(crate) async fn warn_approver(client: &FarmClient, rollout: &str) -> bool {
+    let answer = client.call(|member| {
+        let request = v1::GetRolloutOverviewRequest {
+            rollout: rollout.to_owned(),
+        };
+        async move { member.fleets().get_rollout_overview(request).await }
+    });
+    let notes = answer.await.unwrap_or_default().notes;
+    let mut has_warned = false;
+    for warning in notes.iter().filter_map(|it| it.strip_prefix("Warning: ")) {
+        print_note(format!("warning: {}", inline_text(warning)));
+        has_warned = true;
+    }
+    has_warned
 }
 
 /// The sections that follow a rollout's details.
