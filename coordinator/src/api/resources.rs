@@ -410,8 +410,11 @@ fn resource_status(view: &Ledger, resource: &Resource, now: Timestamp) -> v1::Re
     if let Resource::Fleet(spec) = resource
         && let Some(fleet) = view.fleets().get(&spec.name)
     {
+        let mut warnings = view.changed_defaults(fleet, now);
+        let missing = missing_predecessor(view, &fleet.spec).filter(|_| !fleet.deleting);
+        warnings.extend(missing.map(|condition| format!("it {condition}")));
         return v1::Resource {
-            warnings: view.changed_defaults(fleet, now),
+            warnings,
             deleting: fleet.deleting,
             moved: view.was_moved(ScopedKind::Fleet, spec.name.as_str()),
             ..v1::Resource::default()
@@ -585,18 +588,8 @@ fn delayed_effect_notes(view: &Ledger, desired_resource: &Resource) -> Vec<Strin
              {name} {team}"
         )
     });
-    let after = desired_resource
-        .rollout
-        .as_ref()
-        .and_then(|policy| policy.after.as_ref());
-    let missing = after.filter(|_| view.preceding_fleet(desired_resource).is_none());
-    let missing = missing.map(|after| {
-        format!(
-            "Fleet {} will not accept new versions until fleet {}, which is listed in `after`, \
-             exists in the same team.",
-            desired_resource.name, after.fleet
-        )
-    });
+    let missing = missing_predecessor(view, desired_resource)
+        .map(|condition| format!("Fleet {} {condition}.", desired_resource.name));
     later
         .into_iter()
         .chain(lenient)
@@ -606,6 +599,18 @@ fn delayed_effect_notes(view: &Ledger, desired_resource: &Resource) -> Vec<Strin
         .chain(command_note(view, desired_resource))
         .chain(source_notes(view, desired_resource))
         .collect()
+}
+
+/// Says what follows for a fleet whose `after` names none.
+fn missing_predecessor(view: &Ledger, spec: &resource::FleetSpec) -> Option<String> {
+    let after = spec.rollout.as_ref()?.after.as_ref()?;
+    view.preceding_fleet(spec).is_none().then(|| {
+        format!(
+            "will not accept new versions until fleet {}, which is listed in `after`, exists in \
+             the same team",
+            after.fleet
+        )
+    })
 }
 
 /// Tells a fleet without a version how to get the one that its channel already has.

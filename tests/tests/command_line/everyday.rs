@@ -1,6 +1,6 @@
 //! `oast promote`, `approve` and `rollback` find their fleet, and refuse to guess among several.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use oast_tests::cli::Cli;
 use oast_tests::farm::{Farm, START};
 use oast_tests::released::{FLEET, IMAGE, TEAM};
@@ -39,12 +39,7 @@ async fn release_and_return(farm: &Farm, cli: &Cli) -> Result<()> {
     farm.apply(&next).await?;
 
     cli.good(&["promote", "web:2", NEXT, "--yes", "--detach"])?;
-    until("the rollout waits for its approval", START, async || {
-        let waiting = farm.fleet(NEXT).await?.waiting;
-        let note = format!("{waiting:?}");
-        Ok(seen(waiting.filter(|it| it.kind == "approval"), note))
-    })
-    .await?;
+    await_approval(farm, NEXT).await?;
     cli.run(&["approve", "HEAD~1"])?
         .failed(5, &["no rollout of web:1 waits"])?;
     cli.run(&["approve"])?
@@ -52,6 +47,10 @@ async fn release_and_return(farm: &Farm, cli: &Cli) -> Result<()> {
     cli.good(&["approve", "--yes"])?;
     cli.good(&["watch", NEXT, "--exit-status"])?;
     ensure!(farm.fleet(NEXT).await?.good == "web:2");
+    farm.apply(&format!("{next}    after: {{ fleet: web-gone }}\n"))
+        .await?;
+    let checked = cli.run(&["doctor"])?.said();
+    ensure!(checked.contains("until fleet web-gone"), "{checked}");
     // The policy now gives the fleets an order.
     farm.apply(&(next + "    after: { fleet: web-prod }\n"))
         .await?;
@@ -72,5 +71,36 @@ async fn release_and_return(farm: &Farm, cli: &Cli) -> Result<()> {
         .failed(5, &["no fleet can leave"])?;
     let versions = [farm.fleet(FLEET).await?.good, farm.fleet(NEXT).await?.good];
     ensure!(versions == ["web:1", "web:2"], "{versions:?}");
+    an_approver_is_warned(farm, cli).await
+}
+
+async fn await_approval(farm: &Farm, fleet: &str) -> Result<()> {
+    until("the rollout waits for its approval", START, async || {
+        let waiting = farm.fleet(fleet).await?.waiting;
+        let note = format!("{waiting:?}");
+        Ok(seen(
+            waiting.filter(|it| it.kind == "approval").map(drop),
+            note,
+        ))
+    })
+    .await
+}
+
+/// Each way to approve repeats the warnings of `oast rollout status`.
+async fn an_approver_is_warned(farm: &Farm, cli: &Cli) -> Result<()> {
+    for (port, words) in (NEXT_PORT + 1..).zip([&["approve"][..], &["rollout", "approve"]]) {
+        let (name, address) = (format!("late-{port}"), farm.ports().at(port).to_string());
+        let fleet = small::fleet(TEAM, &name, IMAGE, &address, 1);
+        farm.apply(&(fleet.replace("channel: stable", "channel: next") + POLICY))
+            .await?;
+        cli.good(&["rollout", "start", &name, "web:2", "--yes", "--detach"])?;
+        await_approval(farm, &name).await?;
+        let status = cli.good(&["rollout", "status", &name])?;
+        let warning = status.lines().find_map(|it| it.strip_prefix("Warning: "));
+        let warning = format!("warning: {}", warning.with_context(|| status.clone())?);
+        cli.run(&["approve"])?.failed(64, &[&warning])?;
+        let done = cli.run(&[words, &[&name]].concat())?;
+        ensure!(done.code == 0 && done.err.contains(&warning), "{done:?}");
+    }
     Ok(())
 }

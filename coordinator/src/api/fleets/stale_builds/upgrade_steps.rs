@@ -53,7 +53,7 @@ pub(super) fn rollout_steps(gates: &[&RolloutGate], app: Option<&AppSpec>) -> Ve
         (
             gates
                 .iter()
-                .any(|gate| matches!(gate, RolloutGate::Approval(_))),
+                .any(|gate| matches!(gate, RolloutGate::Approval(it) if it.by_others)),
             APPROVAL,
         ),
         (gates.iter().any(is_asked), GATES),
@@ -220,5 +220,9 @@ mod tests {
             [COMMANDS, APPROVAL, GATES, IRREVERSIBLE]
         );
         assert_eq!(rollout_steps(&[], None), [COMMANDS]);
+        let text = text.replace("approval: {}", "approval: { allowRequester: true }");
+        let lenient = parse_pipeline("oast.yaml", &text).into_result();
+        let gate = &lenient.expect("a pipeline").rollout[0].gates[0];
+        assert_eq!(rollout_steps(&[gate], None), [COMMANDS]);
     }
 }
