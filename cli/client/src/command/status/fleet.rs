@@ -166,7 +166,7 @@ fn render_charts(overview: &v1::FleetOverview) -> String {
     }
     match rows.is_empty() {
         true => String::new(),
-        false => format_table(["FIGURE", "LAST HOUR", "HIGHEST"], rows),
+        false => format_table(["FIGURE", "LAST HOUR", "HIGHEST OF A RELEASE"], rows),
     }
 }
 
