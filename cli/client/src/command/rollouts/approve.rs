@@ -23,7 +23,8 @@ pub struct Args {
     /// Reason to record
     #[arg(long, default_value = "")]
     reason: String,
-    /// Skip the confirmation, which is asked for without an argument, or after a warning
+    /// Skip the confirmation, which is asked for without an argument, or on a terminal after a
+    /// warning
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
