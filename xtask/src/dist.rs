@@ -45,8 +45,8 @@ const COMPLETIONS: [(&str, &str); 3] = [
 ];
 
 /// Makes the packages, and the container image if this user can; `--image` requires it. `--binary
-/// FILE` packs an existing binary, by default without the image. `--any-size` accepts an unoptimized
-/// binary.
+/// FILE` packs an existing binary, by default without the image. `--any-size` accepts a binary
+/// over `BINARY_MAX`.
 pub fn run(workspace: &CargoWorkspace, args: &[&str]) -> Result<bool> {
     let (mut binary, mut image) = (None, None);
     let mut size_max = BINARY_MAX;
@@ -212,7 +212,7 @@ impl PackageTree {
         let mib = |bytes: u64| format!("{}.{:02} MiB", bytes >> 20, ((bytes % MIB) * 100) >> 20);
         ensure!(
             size <= most,
-            "the stripped binary has {}, more than the limit of {}",
+            "the stripped binary has {}, more than the limit of {}; `--any-size` packs it anyway",
             mib(size),
             mib(most)
         );
