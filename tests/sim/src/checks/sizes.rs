@@ -28,7 +28,7 @@ struct KnownFleet {
     /// Instances that a batch has deployed and none has removed. A rollout's surplus instance has the
     /// name that the next scale-out declares.
     deployed: BTreeSet<InstanceName>,
-    /// Instances that a scale-out named first and no batch has touched, with the time of that.
+    /// Declared instances that a scale-out named first and no batch has touched, with the time of that.
     added: BTreeMap<InstanceName, u64>,
 }
 
@@ -62,7 +62,10 @@ impl Sizes {
             let sets = fleet.spec.sets.iter();
             known.counts = sets.map(|set| (set.name.clone(), set.count)).collect();
             known.generation = fleet.generation;
-            known.named.extend(instance_names(&fleet.spec));
+            // Once the fleet has shrunk, the name is free for a rollout's surplus instance.
+            let declared: BTreeSet<InstanceName> = instance_names(&fleet.spec).collect();
+            known.added.retain(|name, _| declared.contains(name));
+            known.named.extend(declared);
             self.fleets.insert(name.clone(), known);
         }
         wrong
