@@ -95,7 +95,7 @@ fn vms_and_images_match_the_python_sdk() {
 
 #[test]
 fn vault_secrets_match_the_python_sdk() {
-    judged("secrets.py", true);
+    judged("vault_secrets.py", true);
 }
 
 #[test]
