@@ -17,10 +17,13 @@ use crate::command::{capture_stdout, cargo_command};
 use crate::workspace::{CargoPackage, CargoWorkspace};
 use crate::{dist, sim};
 
-/// Longest time for one suite.
+/// The time that any suite may take.
 const SUITE_LIMIT: Duration = Duration::from_secs(20 * 60);
-/// Longest time for a suite that runs at low priority, or is expected to exceed the other limit.
+/// The same for a suite that runs at low priority, or compiles.
 const LONG_LIMIT: Duration = Duration::from_secs(50 * 60);
+/// Any suite may also take this multiple of its expected time, so that it passes on a machine half
+/// as fast.
+const SLOWDOWN_MAX: u64 = 3;
 /// The requirement that stands for Oast's own Debian package.
 const OWN_PACKAGE: &str = "oast.deb";
 /// The requirement that the binary under test is an optimized one.
@@ -118,17 +121,11 @@ impl TestSuite {
             .env("RUST_BACKTRACE", "1")
             .env("OAST_SKIP_LOG", &skip_log)
             .env("OAST_BIN", oast);
-        let (limit, priority) = match self.load {
-            SuiteLoad::Background => (LONG_LIMIT, CpuPriority::Low),
-            _ if self.seconds > SUITE_LIMIT.as_secs() => (LONG_LIMIT, CpuPriority::Normal),
-            // Its first run also compiles the client for two other systems.
-            _ if self.needs.iter().any(|name| name == "cross-rust") => {
-                (LONG_LIMIT, CpuPriority::Normal)
-            }
-            SuiteLoad::Light | SuiteLoad::Busy | SuiteLoad::Timed => {
-                (SUITE_LIMIT, CpuPriority::Normal)
-            }
+        let priority = match self.load {
+            SuiteLoad::Background => CpuPriority::Low,
+            SuiteLoad::Light | SuiteLoad::Busy | SuiteLoad::Timed => CpuPriority::Normal,
         };
+        let limit = self.time_limit();
         let limit = end.map_or(limit, |end| {
             limit.min(end.saturating_duration_since(Instant::now()))
         });
@@ -147,6 +144,17 @@ impl TestSuite {
             println!("test:   SKIPPED: {reason}");
         }
         Ok(counts.with_skips(&skips))
+    }
+
+    /// The time after which the suite counts as hanging.
+    fn time_limit(&self) -> Duration {
+        // Its first run also compiles the client for two other systems.
+        let compiles = self.needs.iter().any(|name| name == "cross-rust");
+        let least = match compiles || self.load == SuiteLoad::Background {
+            true => LONG_LIMIT,
+            false => SUITE_LIMIT,
+        };
+        least.max(Duration::from_secs(self.seconds * SLOWDOWN_MAX))
     }
 
     /// The command for the suite's test programs and further `targets`. It uses nextest if that is
@@ -178,5 +186,28 @@ impl TestSuite {
         }
         command.args(&self.args);
         command
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_suite_may_finish_on_a_slow_machine_and_never_runs_without_a_limit() {
+        for (load, seconds, limit) in [
+            (SuiteLoad::Light, 4, 1200),
+            (SuiteLoad::Timed, 400, 1200),
+            (SuiteLoad::Timed, 1100, 3300),
+            (SuiteLoad::Busy, 1300, 3900),
+            (SuiteLoad::Background, 55, 3000),
+        ] {
+            let suite = TestSuite {
+                load,
+                seconds,
+                ..TestSuite::default()
+            };
+            assert_eq!(suite.time_limit().as_secs(), limit, "{load:?} {seconds}");
+        }
     }
 }
