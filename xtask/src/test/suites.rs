@@ -17,13 +17,11 @@ use crate::command::{capture_stdout, cargo_command};
 use crate::workspace::{CargoPackage, CargoWorkspace};
 use crate::{dist, sim};
 
-/// The time that any suite may take.
+/// Longest time for one suite.
 const SUITE_LIMIT: Duration = Duration::from_secs(20 * 60);
-/// The same for a suite that runs at low priority, or compiles.
+/// Longest time for a suite that runs at low priority, or would exceed the other limit on a machine
+/// half as fast.
 const LONG_LIMIT: Duration = Duration::from_secs(50 * 60);
-/// Any suite may also take this multiple of its expected time, so that it passes on a machine half
-/// as fast.
-const SLOWDOWN_MAX: u64 = 3;
 /// The requirement that stands for Oast's own Debian package.
 const OWN_PACKAGE: &str = "oast.deb";
 /// The requirement that the binary under test is an optimized one.
@@ -150,11 +148,11 @@ impl TestSuite {
     fn time_limit(&self) -> Duration {
         // Its first run also compiles the client for two other systems.
         let compiles = self.needs.iter().any(|name| name == "cross-rust");
-        let least = match compiles || self.load == SuiteLoad::Background {
+        let is_long = 2 * self.seconds > SUITE_LIMIT.as_secs();
+        match is_long || compiles || self.load == SuiteLoad::Background {
             true => LONG_LIMIT,
             false => SUITE_LIMIT,
-        };
-        least.max(Duration::from_secs(self.seconds * SLOWDOWN_MAX))
+        }
     }
 
     /// The command for the suite's test programs and further `targets`. It uses nextest if that is
@@ -194,12 +192,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_suite_may_finish_on_a_slow_machine_and_never_runs_without_a_limit() {
+    fn a_suite_may_finish_on_a_machine_half_as_fast() {
         for (load, seconds, limit) in [
             (SuiteLoad::Light, 4, 1200),
-            (SuiteLoad::Timed, 400, 1200),
-            (SuiteLoad::Timed, 1100, 3300),
-            (SuiteLoad::Busy, 1300, 3900),
+            (SuiteLoad::Timed, 600, 1200),
+            (SuiteLoad::Timed, 1100, 3000),
+            (SuiteLoad::Busy, 1300, 3000),
             (SuiteLoad::Background, 55, 3000),
         ] {
             let suite = TestSuite {
