@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use oast_model::bake::CachedLayer;
 use oast_model::codec;
 use oast_model::digest::Digest;
@@ -35,6 +35,8 @@ struct State {
     down: Option<mpsc::Sender<Result<wire::ToWorker, Status>>>,
     hellos: Vec<wire::Hello>,
     held: Vec<u64>,
+    /// What the worker's present process was assigned and has not finished, by token.
+    unfinished: BTreeMap<u64, wire::Assignment>,
     reports: Vec<(u64, u64, TaskReport)>,
     /// Every copy of a report that came, by number.
     copies: BTreeMap<u64, u32>,
@@ -48,6 +50,22 @@ struct State {
     /// Questions about a layer that somebody makes.
     asked: u32,
     observations: Vec<(String, ObservedFleet)>,
+}
+
+impl State {
+    /// Assigns again what was lost with an earlier session, as a real leader does. On a busy
+    /// machine, a worker may give its session up at any moment.
+    fn repeat_lost_assignments(&self, held: &[u64]) -> wire::ToWorker {
+        let unfinished = self.unfinished.values();
+        let lost = unfinished.filter(|assignment| !held.contains(&assignment.token));
+        let message = Some(Down::Assignments(wire::Assignments {
+            term: self.term,
+            applied: self.applied,
+            begin: lost.cloned().collect(),
+            ended: Vec::new(),
+        }));
+        wire::ToWorker { message }
+    }
 }
 
 /// A member. Clones are the same one.
@@ -105,7 +123,12 @@ impl Leader {
         };
         match tokio::time::timeout(PATIENCE, waiting).await {
             Ok(value) => Ok(value),
-            Err(_) => bail!("{what}: did not come; reports {:#?}", self.reports()),
+            Err(_) => bail!(
+                "{what}: did not come in {} sessions; the worker holds {:?}; reports {:#?}",
+                self.hellos().len(),
+                self.held(),
+                self.reports()
+            ),
         }
     }
 
@@ -169,12 +192,23 @@ impl Leader {
 
     async fn say(&self, message: Down) -> Result<()> {
         let down = self.until("a session", |leader| {
-            leader.state.lock().expect("whole").down.clone()
+            let mut state = leader.state.lock().expect("whole");
+            let down = state.down.clone()?;
+            if let Down::Assignments(assignments) = &message {
+                let begun = assignments.begin.iter().map(|one| (one.token, one.clone()));
+                state.unfinished.extend(begun);
+                let unfinished = &mut state.unfinished;
+                unfinished.retain(|token, _| !assignments.ended.contains(token));
+            }
+            Some(down)
         });
+        let down = down.await?;
+        let is_repeated = matches!(&message, Down::Assignments(said) if !said.begin.is_empty());
         let message = wire::ToWorker {
             message: Some(message),
         };
-        down.await?.send(Ok(message)).await?;
+        let sent = down.send(Ok(message)).await;
+        ensure!(sent.is_ok() || is_repeated, "the session has ended");
         Ok(())
     }
 
@@ -250,6 +284,9 @@ impl Leader {
                         let known = state.layers.entry(layer.key.to_string());
                         known.or_insert_with(|| layer.clone());
                     }
+                    if let TaskReport::Finished(_) = &body {
+                        state.unfinished.remove(&report.token);
+                    }
                     state.reports.push((report.number, report.token, body));
                 }
                 (!state.silent).then(|| {
@@ -321,7 +358,10 @@ impl Workers for Leader {
             // Numbers count within an incarnation.
             if state.hellos.last().map(|last| last.incarnation) != Some(hello.incarnation) {
                 state.copies.clear();
+                state.unfinished.clear();
             }
+            let repeated = down.try_send(Ok(state.repeat_lost_assignments(&hello.held)));
+            repeated.expect("a new session has room");
             state.hellos.push(hello);
             state.down = Some(down.clone());
         });
