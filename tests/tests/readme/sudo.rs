@@ -39,6 +39,18 @@ pub(super) fn without_a_session_the_advised_command_works(
         "{output}"
     );
     expect_texts(&output, &["continues with its earlier data"])?;
+    // The obstacle is gone, but the last rollout stays failed until another one succeeds.
+    let show = "target/debug/oast fleet show app-staging";
+    let fleet = host.wait_for(&format!("{show} | grep '^Healthy *1/1' && {show}"))?;
+    let retry = fleet.lines().find_map(|line| line.strip_prefix("Retry "));
+    let retry = retry.with_context(|| fleet.clone())?;
+    let rollout = retry.rsplit(' ').next().unwrap_or_default();
+    let warnings = readme.in_repository(host, "oast status | grep warning")?;
+    ensure!(
+        warnings == format!("warning: fleet `app-staging`: {rollout} failed\n"),
+        "{warnings}"
+    );
+    readme.in_repository(host, retry)?;
     readme.deploy_page(host, "sudo")?;
     let doctor = readme.in_repository(host, "oast doctor")?;
     ensure!(!doctor.contains("sudo"), "{doctor}");
